@@ -3553,6 +3553,9 @@ int dqlitepy_client_set_weight(dqlitepy_handle handle,
  *   are null without TLS.
  * - `problem`: null, or why the node's files or another member's certificate would make its next start fail.
  * - `checked_ms_ago`: the age of that result, or null if there is none. A call begins the next check, so repeat it for a newer one.
+ * - `volatile`: true if the data directory is on tmpfs. Since 0.9.0, like `settings`.
+ * - `settings`: the `key` and the `value` of each setting that members should share. `must_agree` is true if a difference can
+ *   cost data or the service.
  *
  * @param handle the client
  * @param address NUL-terminated UTF-8 "host:port" of the node
@@ -3565,6 +3568,24 @@ int dqlitepy_client_set_weight(dqlitepy_handle handle,
 int dqlitepy_client_status(dqlitepy_handle handle,
                            const char *address,
                            char **json_out);
+
+/**
+ * Like dqlitepy_client_status, but the check behind `setup.problem` also writes and syncs one block in the node's directory.
+ *
+ * The check runs in the background, so repeat the call until `setup.checked_ms_ago` is recent enough. A node before 0.9.0
+ * writes nothing.
+ *
+ * @param handle the client
+ * @param address NUL-terminated UTF-8 "host:port" of the node
+ * @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
+ * @note Blocks until the node has answered, for the client's timeout at most.
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND (handle), DQLITEPY_TIMEOUT, DQLITEPY_RETRY,
+ *   DQLITEPY_INTERRUPTED or DQLITEPY_INTERNAL
+ * @since 0.9.0
+ */
+int dqlitepy_client_check(dqlitepy_handle handle,
+                          const char *address,
+                          char **json_out);
 
 /* ======== Administration - the sessions of a cluster ======== */
 

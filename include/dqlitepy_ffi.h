@@ -274,6 +274,7 @@ int dqlitepy_client_transfer(dqlitepy_handle handle, dqlitepy_node_id id);
 int dqlitepy_client_describe(dqlitepy_handle handle, const char *address, unsigned long long *failure_domain_out, unsigned long long *weight_out);
 int dqlitepy_client_set_weight(dqlitepy_handle handle, const char *address, unsigned long long weight);
 int dqlitepy_client_status(dqlitepy_handle handle, const char *address, char **json_out);
+int dqlitepy_client_check(dqlitepy_handle handle, const char *address, char **json_out);
 int dqlitepy_client_sessions(dqlitepy_handle handle, char **json_out);
 int dqlitepy_client_end_session(dqlitepy_handle handle, unsigned long long session_id);
 int dqlitepy_client_cancel_statement(dqlitepy_handle handle, unsigned long long session_id);

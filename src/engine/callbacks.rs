@@ -195,11 +195,17 @@ pub(super) unsafe extern "C" fn changed(data: *mut c_void) {
     let _ = catch_unwind(AssertUnwindSafe(|| callbacks.owner.changed()));
 }
 
-pub(super) unsafe extern "C" fn profile(data: *mut c_void, is_note: bool, into: *mut u8, room: usize) -> usize {
+pub(super) unsafe extern "C" fn profile(
+    data: *mut c_void,
+    is_note: bool,
+    writes: bool,
+    into: *mut u8,
+    room: usize,
+) -> usize {
     // SAFETY: see `callbacks`.
     let callbacks = unsafe { callbacks(data) };
     let encode = || match is_note {
-        true => callbacks.owner.note(),
+        true => callbacks.owner.note(writes),
         false => callbacks.owner.profile(),
     };
     let profile = catch_unwind(AssertUnwindSafe(encode)).unwrap_or_default();

@@ -15,6 +15,7 @@ use std::panic::catch_unwind;
 use std::path::Path;
 use std::slice;
 
+use super::log_store::running::RunningLog;
 use super::store::failures;
 use crate::error::{Error, Result};
 use crate::fork;
@@ -270,7 +271,28 @@ unsafe extern "C" fn glue_starts_read(dir: *const c_char, bytes: *mut u8, size: 
 unsafe extern "C" fn glue_starts_write(dir: *const c_char, bytes: *const u8, size: usize) -> bool {
     // SAFETY: the caller's promise.
     let (dir, bytes) = unsafe { (path_of(dir), slice::from_raw_parts(bytes, size)) };
-    matches!(catch_unwind(|| replace(dir, STARTS, bytes)), Ok(Ok(())))
+    let write = || {
+        let log = RunningLog::of(dir);
+        let mut written = log.as_ref().map(|log| log.starts.lock());
+        replace(dir, STARTS, bytes).map(|()| written.iter_mut().for_each(|it| **it = Some(bytes.to_vec())))
+    };
+    matches!(catch_unwind(write), Ok(Ok(())))
+}
+
+/// Writes the file `starts` again if it is lost, and then returns true. Without it, the member's next start would be in doubt.
+pub(crate) fn restore_starts(dir: &Path, log: &RunningLog) -> io::Result<bool> {
+    let written = log.starts.lock();
+    let Some(bytes) = &*written else { return Ok(false) };
+    let named = |error: io::Error| io::Error::new(error.kind(), format!("{STARTS}: {error}"));
+    if crate::raft_log::if_found(fs::read(dir.join(STARTS)))
+        .map_err(named)?
+        .as_ref()
+        == Some(bytes)
+    {
+        return Ok(false);
+    }
+    log.may_change()?;
+    replace(dir, STARTS, bytes).map(|()| true).map_err(named)
 }
 
 /// Differs between starts, also between those of copies of one directory.

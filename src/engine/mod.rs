@@ -13,7 +13,7 @@ mod file_owner;
 mod fork;
 mod literal_paths;
 pub(crate) mod lock_file;
-mod log_store;
+pub(crate) mod log_store;
 mod memory_limit;
 mod options;
 mod owner;

@@ -113,8 +113,8 @@ pub(crate) trait Owner: Send + Sync {
     fn profile(&self) -> Vec<u8> {
         Vec::new()
     }
-    /// Returns the encoded text of `dqlitepy_node_set_note`, followed by the node's setup.
-    fn note(&self) -> Vec<u8> {
+    /// Returns the encoded text of `dqlitepy_node_set_note`, followed by the node's setup. `writes` asks for a test of the disk.
+    fn note(&self, _writes: bool) -> Vec<u8> {
         Vec::new()
     }
     /// Reports the size of a response sent to a client in another process, and whether the response is an error.

@@ -69,6 +69,9 @@ use crate::render::Tree;
 ///   are null without TLS.
 /// - `problem`: null, or why the node's files or another member's certificate would make its next start fail.
 /// - `checked_ms_ago`: the age of that result, or null if there is none. A call begins the next check, so repeat it for a newer one.
+/// - `volatile`: true if the data directory is on tmpfs. Since 0.9.0, like `settings`.
+/// - `settings`: the `key` and the `value` of each setting that members should share. `must_agree` is true if a difference can
+///   cost data or the service.
 ///
 /// @param handle the client
 /// @param address NUL-terminated UTF-8 "host:port" of the node
@@ -87,111 +90,144 @@ pub unsafe extern "C" fn dqlitepy_client_status(
     json_out: *mut *mut c_char,
 ) -> c_int {
     // SAFETY: the caller's promise.
-    guard_on(
-        handle,
-        with(unsafe { args::out_text(json_out, "json_out") }, |out| {
-            // SAFETY: the caller's promise.
-            let address = Address::parse_peer(unsafe { args::text(address, "address") }?, "address")?;
-            let status = object::<Client>(handle)?.counted(|client| client.status(&address))?;
-            let more = status.more.as_ref();
-            let number =
-                |read: fn(&crate::client::More) -> u64| more.map_or(Tree::Null, |more| Tree::Number(read(more)));
-            let listed = status.store.iter().flat_map(|store| &store.databases);
-            let checksums: HashMap<&[u8], u64> = listed.map(|(name, sum)| (name.as_slice(), *sum)).collect();
-            let databases = more.map(|more| {
-                let versions = more.database_versions.iter().copied().map(Tree::Number);
-                let versions = versions.chain(std::iter::repeat_with(|| Tree::Null));
-                let entries = more.databases.iter().zip(versions).map(|((name, bytes), version)| {
-                    Tree::Object(vec![
-                        ("name", Tree::text(name)),
-                        ("bytes", Tree::Number(*bytes)),
-                        ("version", version),
-                        (
-                            "checksum",
-                            checksums.get(name.as_bytes()).copied().map_or(Tree::Null, checksum),
-                        ),
-                    ])
-                });
-                Tree::List(entries.collect())
-            });
-            let profile = status.profile.as_ref();
-            let expiry = profile.and_then(|profile| profile.certificate_expiry);
-            let tls = profile.map(|profile| match expiry {
-                None => "off",
-                Some(_) if profile.accepts_plain => "optional",
-                Some(_) => "required",
-            });
-            let priority = profile.map(|profile| match profile.leader_priority {
-                LeaderPriority::Normal => "normal",
-                LeaderPriority::Preferred => "preferred",
-                LeaderPriority::Urgent => "urgent",
-            });
-            let doubt = more.and_then(|more| more.doubt.as_ref()).map(|doubt| {
-                let awaited = if doubt.awaits_entries { "entries" } else { "answers" };
+    guard_on(handle, unsafe { report(handle, address, json_out, false) })
+}
+
+/// Like dqlitepy_client_status, but the check behind `setup.problem` also writes and syncs one block in the node's directory.
+///
+/// The check runs in the background, so repeat the call until `setup.checked_ms_ago` is recent enough. A node before 0.9.0
+/// writes nothing.
+///
+/// @param handle the client
+/// @param address NUL-terminated UTF-8 "host:port" of the node
+/// @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
+/// @note Blocks until the node has answered, for the client's timeout at most.
+/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND (handle), DQLITEPY_TIMEOUT, DQLITEPY_RETRY,
+///   DQLITEPY_INTERRUPTED or DQLITEPY_INTERNAL
+/// @since 0.9.0
+///
+/// # Safety
+/// `address` is NULL or a NUL-terminated string, `json_out` is NULL or writable.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_client_check(
+    handle: dqlitepy_handle,
+    address: *const c_char,
+    json_out: *mut *mut c_char,
+) -> c_int {
+    // SAFETY: the caller's promise.
+    guard_on(handle, unsafe { report(handle, address, json_out, true) })
+}
+
+/// # Safety
+/// `address` is NULL or a NUL-terminated string, `json_out` is NULL or writable.
+unsafe fn report(
+    handle: dqlitepy_handle,
+    address: *const c_char,
+    json_out: *mut *mut c_char,
+    writes: bool,
+) -> impl FnOnce() -> crate::error::Result<()> {
+    // SAFETY: the caller's promise.
+    with(unsafe { args::out_text(json_out, "json_out") }, move |out| {
+        // SAFETY: the caller's promise.
+        let address = Address::parse_peer(unsafe { args::text(address, "address") }?, "address")?;
+        let ask = if writes { Client::check } else { Client::status };
+        let status = object::<Client>(handle)?.counted(|client| ask(client, &address))?;
+        let more = status.more.as_ref();
+        let number = |read: fn(&crate::client::More) -> u64| more.map_or(Tree::Null, |more| Tree::Number(read(more)));
+        let listed = status.store.iter().flat_map(|store| &store.databases);
+        let checksums: HashMap<&[u8], u64> = listed.map(|(name, sum)| (name.as_slice(), *sum)).collect();
+        let databases = more.map(|more| {
+            let versions = more.database_versions.iter().copied().map(Tree::Number);
+            let versions = versions.chain(std::iter::repeat_with(|| Tree::Null));
+            let entries = more.databases.iter().zip(versions).map(|((name, bytes), version)| {
                 Tree::Object(vec![
-                    ("reason", Tree::text(&doubt.reason)),
-                    ("waits_for", Tree::text(awaited)),
-                    ("members", Tree::list(&doubt.addresses, |address| Tree::text(address))),
+                    ("name", Tree::text(name)),
+                    ("bytes", Tree::Number(*bytes)),
+                    ("version", version),
+                    (
+                        "checksum",
+                        checksums.get(name.as_bytes()).copied().map_or(Tree::Null, checksum),
+                    ),
                 ])
             });
-            let secret_ids = profile.map_or(&[][..], |profile| &profile.secret_ids);
-            let client = profile.and_then(|profile| profile.client_expiry.as_ref());
-            let client = client.map(|(name, expiry)| {
-                Tree::Object(vec![("name", Tree::text(name)), ("expiry", Tree::Number(*expiry))])
-            });
-            let tree = Tree::Object(vec![
-                ("failure_domain", Tree::Number(status.metadata.failure_domain)),
-                ("weight", Tree::Number(status.metadata.weight)),
-                ("id", number(|more| more.id)),
-                ("leader", number(|more| more.leader)),
-                ("term", number(|more| more.term)),
-                ("last_index", number(|more| more.last_index)),
-                ("applied_index", number(|more| more.applied_index)),
-                ("version", more.map_or(Tree::Null, |more| Tree::text(&more.version))),
-                ("databases", databases.unwrap_or(Tree::Null)),
-                (
-                    "cluster_id",
-                    status.cluster_id.map_or(Tree::Null, |id| Tree::Text(id.to_string())),
-                ),
-                (
-                    "recovered_from",
-                    Tree::list(&status.recovered_from, |id| Tree::Text(id.to_string())),
-                ),
-                (
-                    "recovered_at",
-                    Tree::list(&status.recovered_at, |index| index.map_or(Tree::Null, Tree::Number)),
-                ),
-                ("tls", tls.map_or(Tree::Null, Tree::text)),
-                ("certificate_expiry", expiry.map_or(Tree::Null, Tree::Number)),
-                ("secret_ids", Tree::list(secret_ids, |id| Tree::text(id))),
-                ("client_certificate", client.unwrap_or(Tree::Null)),
-                (
-                    "leases",
-                    Tree::Flag(profile.is_some_and(|profile| profile.serves_leases)),
-                ),
-                (
-                    "ordered_files",
-                    Tree::Flag(profile.is_some_and(|profile| profile.orders_files)),
-                ),
-                ("leader_priority", priority.map_or(Tree::Null, Tree::text)),
-                (
-                    "extensions",
-                    Tree::list(profile.iter().flat_map(|it| &it.extensions), extension),
-                ),
-                ("note", status.note.as_deref().map_or(Tree::Null, Tree::text)),
-                ("setup", status.setup.as_ref().map_or(Tree::Null, setup)),
-                ("doubt", doubt.unwrap_or(Tree::Null)),
-                (
-                    "unreached_voter",
-                    more.and_then(|more| more.unreached_voter)
-                        .map_or(Tree::Null, Tree::Number),
-                ),
-                ("storage", status.store.as_ref().map_or(Tree::Null, storage)),
-            ]);
-            *out = alloc::handed_over(tree.into_json())?;
-            Ok(())
-        }),
-    )
+            Tree::List(entries.collect())
+        });
+        let profile = status.profile.as_ref();
+        let expiry = profile.and_then(|profile| profile.certificate_expiry);
+        let tls = profile.map(|profile| match expiry {
+            None => "off",
+            Some(_) if profile.accepts_plain => "optional",
+            Some(_) => "required",
+        });
+        let priority = profile.map(|profile| match profile.leader_priority {
+            LeaderPriority::Normal => "normal",
+            LeaderPriority::Preferred => "preferred",
+            LeaderPriority::Urgent => "urgent",
+        });
+        let doubt = more.and_then(|more| more.doubt.as_ref()).map(|doubt| {
+            let awaited = if doubt.awaits_entries { "entries" } else { "answers" };
+            Tree::Object(vec![
+                ("reason", Tree::text(&doubt.reason)),
+                ("waits_for", Tree::text(awaited)),
+                ("members", Tree::list(&doubt.addresses, |address| Tree::text(address))),
+            ])
+        });
+        let secret_ids = profile.map_or(&[][..], |profile| &profile.secret_ids);
+        let client = profile.and_then(|profile| profile.client_expiry.as_ref());
+        let client = client
+            .map(|(name, expiry)| Tree::Object(vec![("name", Tree::text(name)), ("expiry", Tree::Number(*expiry))]));
+        let tree = Tree::Object(vec![
+            ("failure_domain", Tree::Number(status.metadata.failure_domain)),
+            ("weight", Tree::Number(status.metadata.weight)),
+            ("id", number(|more| more.id)),
+            ("leader", number(|more| more.leader)),
+            ("term", number(|more| more.term)),
+            ("last_index", number(|more| more.last_index)),
+            ("applied_index", number(|more| more.applied_index)),
+            ("version", more.map_or(Tree::Null, |more| Tree::text(&more.version))),
+            ("databases", databases.unwrap_or(Tree::Null)),
+            (
+                "cluster_id",
+                status.cluster_id.map_or(Tree::Null, |id| Tree::Text(id.to_string())),
+            ),
+            (
+                "recovered_from",
+                Tree::list(&status.recovered_from, |id| Tree::Text(id.to_string())),
+            ),
+            (
+                "recovered_at",
+                Tree::list(&status.recovered_at, |index| index.map_or(Tree::Null, Tree::Number)),
+            ),
+            ("tls", tls.map_or(Tree::Null, Tree::text)),
+            ("certificate_expiry", expiry.map_or(Tree::Null, Tree::Number)),
+            ("secret_ids", Tree::list(secret_ids, |id| Tree::text(id))),
+            ("client_certificate", client.unwrap_or(Tree::Null)),
+            (
+                "leases",
+                Tree::Flag(profile.is_some_and(|profile| profile.serves_leases)),
+            ),
+            (
+                "ordered_files",
+                Tree::Flag(profile.is_some_and(|profile| profile.orders_files)),
+            ),
+            ("leader_priority", priority.map_or(Tree::Null, Tree::text)),
+            (
+                "extensions",
+                Tree::list(profile.iter().flat_map(|it| &it.extensions), extension),
+            ),
+            ("note", status.note.as_deref().map_or(Tree::Null, Tree::text)),
+            ("setup", status.setup.as_ref().map_or(Tree::Null, setup)),
+            ("doubt", doubt.unwrap_or(Tree::Null)),
+            (
+                "unreached_voter",
+                more.and_then(|more| more.unreached_voter)
+                    .map_or(Tree::Null, Tree::Number),
+            ),
+            ("storage", status.store.as_ref().map_or(Tree::Null, storage)),
+        ]);
+        *out = alloc::handed_over(tree.into_json())?;
+        Ok(())
+    })
 }
 
 /// Sets a text that dqlitepy_client_status returns for this node, such as the version or the settings of its program.
@@ -228,6 +264,13 @@ fn extension((name, sum): &(String, u64)) -> Tree {
 
 fn setup(setup: &Setup) -> Tree {
     let number = |number: Option<u64>| number.map_or(Tree::Null, Tree::Number);
+    let settings = Tree::list(&setup.settings, |it| {
+        Tree::Object(vec![
+            ("key", Tree::text(&it.key)),
+            ("value", Tree::text(&it.value)),
+            ("must_agree", Tree::Flag(it.must_agree)),
+        ])
+    });
     let (start, end) = setup.validity.unzip();
     Tree::Object(vec![
         ("voters", Tree::Number(setup.voters)),
@@ -236,6 +279,8 @@ fn setup(setup: &Setup) -> Tree {
         ("valid_until", number(end)),
         ("problem", setup.problem.as_deref().map_or(Tree::Null, Tree::text)),
         ("checked_ms_ago", number(setup.checked_ms_ago)),
+        ("volatile", Tree::Flag(setup.is_volatile)),
+        ("settings", settings),
     ])
 }
 

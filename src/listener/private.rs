@@ -25,10 +25,8 @@ pub(crate) struct Private {
 impl Private {
     /// Returns None if the node serves everybody.
     pub(crate) fn read(directory: &Path, socket: &ListenSocket) -> Result<Option<Self>> {
-        let path = directory.join(FILE);
-        let content = match fs::read(&path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            read => read.map_err(|error| Error::internal(format!("reading {}: {error}", path.display())))?,
+        let Some(content) = Self::read_key(directory)? else {
+            return Ok(None);
         };
         if !socket.is_loopback() {
             log::warn(format_args!(
@@ -42,6 +40,16 @@ impl Private {
             key: content.trim_ascii().try_into().ok(),
             user: Some(sys::user()).filter(|user| *user != sys::NOBODY || maps_all_users()),
         }))
+    }
+
+    pub(crate) fn read_key(directory: &Path) -> Result<Option<Vec<u8>>> {
+        let path = directory.join(FILE);
+        match fs::read(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            read => read
+                .map(Some)
+                .map_err(|error| Error::internal(format!("reading {}: {error}", path.display()))),
+        }
     }
 
     pub(super) fn serves_user_of(&self, client: &Socket) -> bool {

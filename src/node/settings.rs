@@ -1,4 +1,4 @@
-//! Describes each setting of a node once: its key, its parser, and whether a reload may change it.
+//! Describes each setting of a node once: its key, its parser, whether a reload may change it, and whether members share it.
 //!
 //! `open`, markers, the C functions and shared nodes use this table. tools/docs/settings_reference.py makes
 //! docs/reference/settings.md from it, with the comment above each entry. "Reload:" marks a setting that is compared as a
@@ -17,7 +17,7 @@ use crate::monitoring::Limits;
 use crate::net::Address;
 use crate::node::config::{Bootstrap, Config};
 use crate::wire::LeaderPriority::{Normal, Preferred};
-use crate::wire::Profile;
+use crate::wire::{Profile, SharedSetting};
 use crate::{limits, memory};
 
 pub(crate) struct Setting {
@@ -27,6 +27,14 @@ pub(crate) struct Setting {
     /// Returns the same text for all spellings of a value. In a claim, None agrees with every value.
     pub(crate) value: fn(&Config) -> Option<String>,
     pub(super) claim: Option<Claim>,
+    agree: Option<Agree>,
+}
+
+/// Whether `status --check` fails or only warns if the members' values differ. Every client can read those values.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Agree {
+    Must,
+    Should,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -118,22 +126,22 @@ pub(crate) static ALL: &[Setting] = &[
         .value(|it| Some(extensions_text(it))).fixed(7, "list of extensions"),
     // whether readers and restricted sessions can use extensions. Default: `no`
     switch("reader_extensions", |it, on| it.options.extensions.serve_readers = Some(on))
-        .value(|it| text(it.options.extensions.serve_readers == Some(true))).fixed(8, "reader_extensions"),
+        .value(|it| text(it.options.extensions.serve_readers == Some(true))).fixed(8, "reader_extensions").agree(Agree::Should),
     // whether a start moves damaged files aside. Default: `yes`
     switch("auto_recovery", |it, on| it.options.auto_recovery = on)
         .value(|it| text(it.options.auto_recovery)).fixed(9, "auto_recovery"),
     // the leader's [wait for the write lock](limits.md#time-limits); in `open` it also limits retries. Default: 5000
     parsed("busy_timeout_ms", |it, to| to.number().map(|ms| it.options.busy_timeout_ms = ms))
         .value(|it| text(it.options.busy_timeout_ms)).reloadable(10, "busy timeout"),
-    // the one-way latency that determines raft's timers; the same for each member. Default: none
+    // the one-way latency that determines raft's timers. Default: none
     parsed("network_latency_ms", |it, to| latency(to).map(|ms| it.options.network_latency_ms = Some(ms)))
-        .value(|it| optional(it.options.network_latency_ms)).reloadable(11, "network latency"),
-    // how many members vote; the same for each member. Default: 3
+        .value(|it| optional(it.options.network_latency_ms)).reloadable(11, "network latency").agree(Agree::Should),
+    // how many members vote. Default: 3
     parsed("voters", |it, to| voters(to).map(|count| it.options.targets.voters = count as usize))
-        .value(|it| text(it.options.targets.voters)).reloadable(12, "number of voters"),
-    // how many further members hold the data; the same for each member. Default: 3
+        .value(|it| text(it.options.targets.voters)).reloadable(12, "number of voters").agree(Agree::Must),
+    // how many further members hold the data. Default: 3
     parsed("standbys", |it, to| to.number().map(|count: u32| it.options.targets.standbys = count as usize))
-        .value(|it| text(it.options.targets.standbys)).reloadable(13, "number of standbys"),
+        .value(|it| text(it.options.targets.standbys)).reloadable(13, "number of standbys").agree(Agree::Must),
     // a number that nodes share if they can fail together. Default: 0
     parsed("failure_domain", |it, to| to.number().map(|domain| it.options.failure_domain = domain))
         .value(|it| text(it.options.failure_domain)).reloadable(14, "failure domain"),
@@ -143,9 +151,9 @@ pub(crate) static ALL: &[Setting] = &[
     // whether this node [leads whenever it can](../using/networks.md). Default: `no`
     switch("preferred_leader", |it, on| it.options.leader_priority = if on { Preferred } else { Normal })
         .value(|it| text(it.options.leader_priority as u8)).reloadable(16, "leader priority"),
-    // whether the leader stays when another host does the writing; the same for each member. Default: `no`
+    // whether the leader stays when another host does the writing. Default: `no`
     switch("sticky_leader", |it, on| it.options.sticky_leader = on)
-        .value(|it| text(it.options.sticky_leader)).reloadable(17, "sticky_leader"),
+        .value(|it| text(it.options.sticky_leader)).reloadable(17, "sticky_leader").agree(Agree::Should),
     // whether snapshots are compressed. Default: `yes`
     switch("snapshot_compression", |it, on| it.options.snapshot_compression = on)
         .value(|it| text(it.options.snapshot_compression)).reloadable(18, "snapshot compression"),
@@ -160,7 +168,7 @@ pub(crate) static ALL: &[Setting] = &[
         .value(|it| millis(it.options.scrub_interval)).reloadable(21, "scrub interval"),
     // [ends sessions](../operating/sessions.md) whose transaction is idle for this time. Default: 0, for never
     parsed("idle_transaction_timeout_ms", |it, to| to.limit().map(|time| it.options.sessions.idle_transaction = time))
-        .value(|it| millis(it.options.sessions.idle_transaction)).reloadable(22, "idle transaction timeout"),
+        .value(|it| millis(it.options.sessions.idle_transaction)).reloadable(22, "idle transaction timeout").agree(Agree::Should),
     // logs statements that take this long. Default: 0, for none
     parsed("slow_statement_ms", |it, to| to.limit().map(|time| it.options.sessions.slow_statement = time))
         .value(|it| millis(it.options.sessions.slow_statement)).reloadable(23, "slow statement threshold"),
@@ -187,6 +195,7 @@ const fn argument(key: &'static str, function: &'static str) -> Setting {
         parser: Parser::Argument(function),
         value: |_| None,
         claim: None,
+        agree: None,
     }
 }
 
@@ -220,6 +229,13 @@ impl Setting {
         Self { value, ..self }
     }
 
+    const fn agree(self, rule: Agree) -> Self {
+        Self {
+            agree: Some(rule),
+            ..self
+        }
+    }
+
     const fn fixed(self, number: i64, name: &'static str) -> Self {
         let claim = Some(Claim {
             number,
@@ -240,6 +256,20 @@ impl Setting {
 }
 
 impl Config {
+    pub(super) fn shared_settings(&self) -> Vec<SharedSetting> {
+        let shared = |it: &Setting| {
+            Some(SharedSetting {
+                must_agree: it.agree? == Agree::Must,
+                key: it.key.to_owned(),
+                // The notes of `serve` also have 0 for a time that is not set.
+                value: (it.value)(self)
+                    .filter(|it| !it.is_empty())
+                    .unwrap_or_else(|| "0".to_owned()),
+            })
+        };
+        ALL.iter().filter_map(shared).collect()
+    }
+
     pub(crate) fn set(&mut self, key: &str, text: &str) -> Result<()> {
         let known = ALL.iter().filter(|it| !matches!(it.parser, Parser::Argument(_)));
         let setting = find(key).ok_or_else(|| unknown(key, known.map(|it| it.key)))?;

@@ -304,6 +304,7 @@ unsafe extern "C" {
     pub(crate) fn dqlitepy_client_describe(handle: u64, address: *const c_char, failure_domain_out: *mut u64, weight_out: *mut u64) -> c_int;
     pub(crate) fn dqlitepy_client_set_weight(handle: u64, address: *const c_char, weight: u64) -> c_int;
     pub(crate) fn dqlitepy_client_status(handle: u64, address: *const c_char, json_out: *mut *mut c_char) -> c_int;
+    pub(crate) fn dqlitepy_client_check(handle: u64, address: *const c_char, json_out: *mut *mut c_char) -> c_int;
     pub(crate) fn dqlitepy_client_sessions(handle: u64, json_out: *mut *mut c_char) -> c_int;
     pub(crate) fn dqlitepy_client_end_session(handle: u64, session_id: u64) -> c_int;
     pub(crate) fn dqlitepy_client_cancel_statement(handle: u64, session_id: u64) -> c_int;

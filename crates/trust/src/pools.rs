@@ -113,17 +113,38 @@ impl Pools {
         found.map(|(rights, _)| *rights)
     }
 
-    /// Checks whether a change of the trusted certificates would give the rights of members to peers that had fewer rights.
-    /// `before` holds the old certificates and `self` the new ones. Returns the previous rights of such peers, or None if there
-    /// are none.
-    pub fn promotes(&self, before: &Self) -> Option<Rights> {
-        let is_promoted =
-            |authority| self.members.covers(authority) && !self.others.iter().any(|(_, pool)| pool.covers(authority));
-        let found = before
-            .others
+    /// Returns all pools, in ascending order of rights.
+    fn all(&self) -> impl Iterator<Item = (Rights, &Pool)> {
+        self.others
             .iter()
-            .find(|(_, pool)| pool.certificates().any(is_promoted));
-        found.map(|(rights, _)| *rights)
+            .map(|(rights, pool)| (*rights, pool))
+            .chain([(Rights::Member, &self.members)])
+    }
+
+    /// Returns the authorities that grant fewer rights than a member's, each with the rights of its pool.
+    fn restricted(&self) -> impl Iterator<Item = (Rights, &CertificateDer<'static>)> {
+        self.others
+            .iter()
+            .flat_map(|(rights, pool)| pool.certificates().map(|it| (*rights, it)))
+    }
+
+    /// Returns the lower and the higher rights of an authority that two pools list.
+    pub fn overlap(&self) -> Option<(Rights, Rights)> {
+        self.restricted().find_map(|(lower, authority)| {
+            let (higher, _) = self
+                .all()
+                .find(|(rights, pool)| *rights > lower && pool.lists(authority))?;
+            Some((lower, higher))
+        })
+    }
+
+    /// Returns the old and the new rights of peers that would gain some if these pools replaced those of `before`.
+    pub fn promotes(&self, before: &Self) -> Option<(Rights, Rights)> {
+        before.restricted().find_map(|(old, authority)| {
+            let listing = self.all().find(|(_, pool)| pool.lists(authority));
+            let (new, _) = listing.or_else(|| self.all().find(|(_, pool)| pool.covers(authority)))?;
+            (new > old).then_some((old, new))
+        })
     }
 
     /// Fails unless the certificate may serve as a member's.

@@ -1,4 +1,4 @@
-//! Finds an operator's mistakes in the members' notes. Members without a note, such as those before 0.6, are left out.
+//! Finds an operator's mistakes in the members' settings and notes. Members that report neither are left out.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -23,8 +23,9 @@ enum Rule {
     Should,
 }
 
-/// The keys of the settings that have to agree. Only the members that have a key are compared.
-const SETTINGS: [(&str, Rule); 16] = [
+/// The keys in the program's notes that have to agree. Any other key should. A node reports the rules for its own settings, but
+/// not before 0.9, so `voters` and `standbys` are here too. Only the members that have a key are compared.
+const SETTINGS: [(&str, Rule); 9] = [
     ("files", Rule::Must),
     ("except", Rule::Must),
     ("keep-deleted", Rule::Must),
@@ -34,13 +35,6 @@ const SETTINGS: [(&str, Rule); 16] = [
     ("folder-argument", Rule::Must),
     ("backup-keep", Rule::MustForStore),
     ("backup-recipient", Rule::MustForStore),
-    ("backup", Rule::Should),
-    ("databases", Rule::Should),
-    ("program", Rule::Should),
-    ("mount", Rule::Should),
-    ("sticky-leader", Rule::Should),
-    ("reader-extensions", Rule::Should),
-    ("idle-transaction-timeout-ms", Rule::Should),
 ];
 
 pub struct Finding {
@@ -69,18 +63,51 @@ fn hosts(members: &[Member]) -> Vec<Host<'_>> {
     hosts
 }
 
-pub fn findings(members: &[Member]) -> Vec<Finding> {
-    let (hosts, mut found) = (hosts(members), Vec::new());
-    for (key, rule) in SETTINGS {
+/// Adds the node's settings to the program's. An application that embeds its node has only the former.
+fn all_settings(member: &Member) -> Option<Note> {
+    let mut note = member.answer.as_ref()?.note.clone().unwrap_or_default();
+    if let Some(setup) = member.setup() {
+        note.set("voters", setup.voters);
+        setup
+            .settings
+            .iter()
+            .for_each(|it| note.set(&it.key.replace('_', "-"), &it.value));
+    }
+    Some(note)
+}
+
+fn differences(members: &[Member]) -> Vec<Finding> {
+    let notes = BTreeMap::from_iter(
+        members
+            .iter()
+            .filter_map(|it| Some((it.address.as_str(), all_settings(it)?))),
+    );
+    let hosts = Vec::from_iter(notes.iter().map(|(address, note)| (*address, note)));
+    let keys = notes.values().flat_map(|it| it.settings.keys());
+    let mut rules = BTreeMap::from_iter(keys.map(|key| (key.clone(), Rule::Should)));
+    rules.extend(SETTINGS.map(|(key, rule)| (key.to_owned(), rule)));
+    let reported = members.iter().filter_map(Member::setup).flat_map(|it| &it.settings);
+    rules.extend(
+        reported
+            .filter(|it| it.must_agree)
+            .map(|it| (it.key.replace('_', "-"), Rule::Must)),
+    );
+    let mut found = Vec::new();
+    for (key, rule) in rules {
         match rule {
             Rule::MustForStore => found.extend(
                 grouped(&hosts, "backup")
                     .values()
-                    .filter_map(|it| difference(it, key, rule)),
+                    .filter_map(|it| difference(it, &key, rule)),
             ),
-            _ => found.extend(difference(&hosts, key, rule)),
+            _ => found.extend(difference(&hosts, &key, rule)),
         }
     }
+    found
+}
+
+pub fn findings(members: &[Member]) -> Vec<Finding> {
+    let (hosts, mut found) = (hosts(members), differences(members));
     found.extend(
         hosts
             .iter()
@@ -159,7 +186,7 @@ fn difference(hosts: &[Host<'_>], key: &str, rule: Rule) -> Option<Finding> {
     let (subject, change) = match key {
         "folder-variables" => ("the variables that name the folder differ".to_owned(), "variables"),
         "folder-argument" => ("the program's arguments differ".to_owned(), "program and folder"),
-        _ => (format!("the setting {key} differs"), "value"),
+        _ => (format!("the setting {} differs", key.escape_debug()), "value"),
     };
     Some(Finding {
         is_fault: rule != Rule::Should,

@@ -55,7 +55,7 @@ pub fn status(options: Status, local: &[Finding]) -> Result<i32> {
     loop {
         // First, because the search for a leader takes its whole timeout then.
         let refusal = refusal::of(&cluster.addresses).inspect(|it| warn(&format!("Fault: {it}")));
-        let mut found = match look(&client, &addresses) {
+        let mut found = match look(&client, &addresses, watch.is_none()) {
             Err(failure) if watch.is_some() && failure.is_interrupt() => return Ok(0),
             found => found?,
         };
@@ -99,9 +99,9 @@ fn exit_code(Report { survey, verdict }: &Report, check: bool) -> i32 {
     1
 }
 
-fn look(client: &Client, addresses: &str) -> Result<Report> {
+fn look(client: &Client, addresses: &str, writes: bool) -> Result<Report> {
     let _watch = LeaderWatch::start(addresses);
-    let mut survey = Survey::take(client, addresses)?;
+    let mut survey = Survey::take_with(client, addresses, writes)?;
     if let (Some(leader), Some(_)) = (&survey.leader, survey.catalog()) {
         // The names do if the catalog cannot be read.
         let paths = connect::session(leader, CATALOG, PATIENCE_MS).and_then(|catalog| Paths::read(&catalog));
@@ -109,10 +109,14 @@ fn look(client: &Client, addresses: &str) -> Result<Report> {
     }
     survey.add_program(|leader| Leases::connect(leader, PATIENCE_MS));
     survey.add_files(|leader| connect::session(leader, dqlitepy_files::DATABASE, PATIENCE_MS));
-    Ok(Report {
-        verdict: Verdict::of(&survey),
-        survey,
-    })
+    let mut verdict = Verdict::of(&survey);
+    // The list needs a member's certificate, and a silent member must not delay the status for long again.
+    if let Some(leader) = &survey.leader
+        && let Ok(found) = connect::client(leader, 1000)?.sessions()
+    {
+        verdict.warnings.extend(super::sessions::idle_holders(&found.sessions));
+    }
+    Ok(Report { verdict, survey })
 }
 
 fn show(found: &Report, removed: Option<Finding>, as_json: bool) -> Result<()> {

@@ -48,6 +48,9 @@ pub struct Member {
     /// How many entries of the leader's log it lacks.
     pub behind: Option<u64>,
     pub leader: bool,
+    /// Whether it is asked to test its disk with a write.
+    #[serde(skip)]
+    pub writes: bool,
 }
 
 #[derive(Clone, Deserialize, Serialize)]
@@ -99,6 +102,17 @@ pub(super) struct Setup {
     /// The node has looked for a problem since this survey began.
     #[serde(skip)]
     pub(super) is_current: bool,
+    #[serde(default)]
+    pub(super) volatile: bool,
+    #[serde(default)]
+    pub(super) settings: Vec<SharedSetting>,
+}
+
+#[derive(Clone, Deserialize)]
+pub(super) struct SharedSetting {
+    pub(super) key: String,
+    pub(super) value: String,
+    pub(super) must_agree: bool,
 }
 
 #[derive(Clone, Default, Deserialize, Serialize)]
@@ -157,6 +171,11 @@ pub enum Disk {
 impl Survey {
     /// Asks the leader for the members, and each member for its state. Without a leader it asks the given addresses.
     pub fn take(client: &Client, addresses: &str) -> Result<Self> {
+        Self::take_with(client, addresses, false)
+    }
+
+    /// With `writes`, each member also tests its disk.
+    pub(super) fn take_with(client: &Client, addresses: &str, writes: bool) -> Result<Self> {
         let listed = client.members().and_then(|members| Ok((members, client.leader()?)));
         let (mut members, leader, problem): (Vec<Member>, _, _) = match listed.map_err(Failure::from) {
             Ok((members, leader)) => (
@@ -168,6 +187,7 @@ impl Survey {
             Err(failure) => (given(addresses), None, Some(failure.message)),
         };
         members.sort_by_key(|member| !member.leader);
+        members.iter_mut().for_each(|member| member.writes = writes);
         ask_all(&mut members, addresses);
         // Only now have all members loaded their present certificates, which the others must accept.
         let has_tls = |member: &Member| member.setup().is_some_and(|it| it.valid_until.is_some());
@@ -339,7 +359,8 @@ impl Member {
     /// `addresses` is the user's list, which may have a forwarded port of this member.
     fn ask(&mut self, addresses: &str, timeout_ms: u32) {
         let began = Instant::now();
-        let status = connect::client(addresses, timeout_ms).and_then(|client| Ok(client.status(&self.address)?));
+        let ask = if self.writes { Client::check } else { Client::status };
+        let status = connect::client(addresses, timeout_ms).and_then(|client| Ok(ask(&client, &self.address)?));
         let response_ms = (began.elapsed().as_secs_f64() * 100_000.0).round() / 100.0;
         match status.and_then(|status| Ok(serde_json::from_value::<Answer>(status)?)) {
             Ok(answer) => {

@@ -27,7 +27,24 @@ pub fn hazards(survey: &Survey) -> Vec<Finding> {
         found.extend(failing_start(member));
         found.extend(ending(member).map(|text| fault(format!("the certificate of {text}"), EXPIRY_REMEDY)));
     }
+    found.extend(volatile(&survey.members));
     found
+}
+
+/// Tests and caches use tmpfs on purpose.
+fn volatile(members: &[Member]) -> Option<Finding> {
+    let on_tmpfs = members
+        .iter()
+        .filter(|it| it.setup().is_some_and(|setup| setup.volatile));
+    let addresses = Vec::from_iter(on_tmpfs.map(|it| it.address.as_str()));
+    (!addresses.is_empty()).then(|| Finding {
+        is_fault: false,
+        text: format!(
+            "the data of {} is on tmpfs, so a reboot loses it",
+            addresses.join(" and ")
+        ),
+        remedy: "stop one member at a time, and move its data directory to a disk".to_owned(),
+    })
 }
 
 fn fault(text: String, remedy: &str) -> Finding {
@@ -124,8 +141,8 @@ fn failing_start(member: &Member) -> Option<Finding> {
     let (address, setup) = (&member.address, member.setup()?);
     match &setup.problem {
         Some(problem) => Some(fault(
-            format!("{address} could not start again: {problem}"),
-            "keep all members running, and correct that file or certificate. If root has copied it, run `chown USER FILE` \
+            format!("{address} could not start again safely: {problem}"),
+            "keep all members running, and correct that file, certificate or disk. If root has copied a file, run `chown USER FILE` \
              with the service's user",
         )),
         None if setup.is_current => None,

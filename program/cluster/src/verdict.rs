@@ -20,7 +20,7 @@ pub enum Fault {
     Unreachable(bool),
     DiskFull,
     DiskFailing,
-    PagesMissing,
+    FilesMissing,
     /// Holds the text of `doubt`.
     InDoubt(String),
     /// Holds that cluster's id.
@@ -48,7 +48,7 @@ impl fmt::Display for Fault {
             Self::Unreachable(_) => f.write_str("is unreachable"),
             Self::DiskFull => f.write_str("has a full disk"),
             Self::DiskFailing => f.write_str("cannot write to its data directory"),
-            Self::PagesMissing => f.write_str("has lost its file `pages`"),
+            Self::FilesMissing => f.write_str("has lost its file `pages` or files of its log"),
             Self::InDoubt(text) => f.write_str(text),
             Self::OtherCluster(id) => write!(f, "belongs to another cluster, {id}"),
             Self::OtherNode(id) => write!(f, "leads to another node, {id}"),
@@ -72,7 +72,7 @@ impl Fault {
         match self {
             Self::Unreachable(_) => "unreachable",
             Self::DiskFull => "disk full",
-            Self::DiskFailing | Self::PagesMissing => "disk fault",
+            Self::DiskFailing | Self::FilesMissing => "disk fault",
             Self::InDoubt(_) => "in doubt",
             Self::OtherCluster(_) => "other cluster",
             Self::OtherNode(_) => "other node",
@@ -90,8 +90,8 @@ impl Fault {
         match self {
             Self::DiskFull => "Free space on it, or delete data and run VACUUM (docs/operating/faults.md).",
             Self::DiskFailing => "Read its log, and check its disk.",
-            Self::PagesMissing => {
-                "Do not stop it: it writes the file again. If this lasts, back up the databases and read its log."
+            Self::FilesMissing => {
+                "Do not stop it: it stores its data again. If this lasts, back up the databases and read its log."
             }
             Self::Unreachable(false) => "Start it, or check its host and the network.",
             Self::Unreachable(true) => {
@@ -286,7 +286,7 @@ fn data_fault(member: &Member, members: &[Member]) -> Option<Fault> {
         _ if storage.repairing => Some(Fault::Repairing),
         Disk::Full => Some(Fault::DiskFull),
         Disk::Failing => Some(Fault::DiskFailing),
-        Disk::Missing => Some(Fault::PagesMissing),
+        Disk::Missing => Some(Fault::FilesMissing),
         Disk::Ok if storage.unrepaired_pages > 0 => Some(Fault::Damaged(storage.unrepaired_pages)),
         Disk::Ok if other.is_some() || storage.differs => Some(Fault::Differs(other)),
         Disk::Ok => storage.lost_entries.then_some(Fault::LostEntries),

@@ -13,6 +13,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use rustix::fs::{AtFlags, OFlags, StatxFlags, fcntl_setfl, statx};
 
 use crate::engine::store::failures::{self, is_unsupported};
 use crate::engine::store::files::is_foreign_meta;
@@ -67,6 +68,7 @@ impl Directory {
             file,
             name: "the data directory".to_owned(),
             dir: path.into(),
+            allocated: None,
         };
         Ok(Self::of(handle, segment_size))
     }
@@ -152,6 +154,7 @@ impl Directory {
             file,
             name: name.to_owned(),
             dir: Arc::clone(&self.handle.dir),
+            allocated: None,
         })
     }
 
@@ -171,7 +174,7 @@ impl Directory {
     }
 
     fn create_segment(&self, name: &str, zeros: usize) -> io::Result<Box<dyn File>> {
-        let segment = self.open_with(name, libc::O_WRONLY | libc::O_CREAT | libc::O_EXCL | libc::O_DSYNC)?;
+        let mut segment = self.open_with(name, libc::O_RDWR | libc::O_CREAT | libc::O_EXCL | libc::O_DSYNC)?;
         let allocated = segment.with(ALLOCATING, |file| {
             if self.has_direct_io.load(SeqCst) {
                 // SAFETY: the call takes only numbers. It cannot change O_DSYNC.
@@ -185,6 +188,11 @@ impl Directory {
             }
         });
         allocated.inspect_err(|_| drop(self.remove(name)))?;
+        segment.allocated = Some(self.segment_size as u64);
+        // Some file systems count no links, or report sizes late.
+        if segment.is_deleted_or_cut() && self.size(name).is_ok() {
+            segment.allocated = None;
+        }
         Ok(Box::new(segment))
     }
 
@@ -345,6 +353,8 @@ struct OpenFile {
     file: fs::File,
     name: String,
     dir: Arc<Path>,
+    /// The least size of an open segment.
+    allocated: Option<u64>,
 }
 
 impl OpenFile {
@@ -401,6 +411,24 @@ impl File for OpenFile {
                 sent => sent.map(drop),
             }
         })
+    }
+
+    fn is_deleted_or_cut(&self) -> bool {
+        // After a query of the file's times, newer kernels would update its inode with the next write.
+        let (how, wanted) = (
+            AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC,
+            StatxFlags::NLINK | StatxFlags::SIZE,
+        );
+        let is_harmed =
+            |least| statx(&self.file, c"", how, wanted).is_ok_and(|it| it.stx_nlink == 0 || it.stx_size < least);
+        // SAFETY: the function accepts any number.
+        self.allocated.is_some_and(is_harmed) && unsafe { glue_descriptor_is_ours(self.file.as_raw_fd()) }
+    }
+
+    fn read_back(&self, into: &mut [u8]) -> io::Result<()> {
+        // O_DIRECT would need an aligned buffer.
+        self.with("reading", |file| Ok(fcntl_setfl(file, OFlags::empty())?))?;
+        self.read_at(into, 0)
     }
 
     fn descriptor(&self) -> Option<i32> {

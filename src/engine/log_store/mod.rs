@@ -4,6 +4,7 @@
 
 mod directory;
 mod requests;
+pub(crate) mod running;
 mod start;
 
 use std::ffi::c_char;
@@ -20,11 +21,13 @@ use super::write_text;
 use crate::raft_log::entries::LogEntry;
 use crate::raft_log::{Append, Job, Loaded, LogStore, Queue};
 use directory::Directory;
+use running::RunningLog;
 
 struct Log {
     path: PathBuf,
     directory: Arc<Directory>,
     store: Arc<LogStore>,
+    running: Arc<RunningLog>,
     loaded: Mutex<Option<Loaded>>,
     /// None until the start. Only the holder of the loop lock uses it.
     queue: Mutex<Option<Queue<Request>>>,

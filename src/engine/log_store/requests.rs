@@ -113,6 +113,7 @@ extern "C" fn glue_queue_take_ended(log: &Log, status: &mut c_int) -> *mut c_voi
 extern "C" fn glue_queue_next_step(log: &Log) -> NextStep {
     with_queue(log, |queue| {
         let mut step = NextStep::default();
+        queue.refuses_commands = log.store.refuses_commands();
         match queue.next_step() {
             None => {}
             Some(Step::Closed) => step.kind = Kind::Closed,
@@ -146,12 +147,16 @@ extern "C" fn glue_queue_fill(log: &Log, buffer: *mut u8, size: &mut usize, reas
 extern "C" fn glue_queue_write_ended(log: &Log, buffer: &Piece, status: c_int) {
     with_queue(log, |queue| {
         queue.write_ended(buffer.bytes(), status, &log.store.recorder);
+        log.running.note_write();
     });
 }
 
 #[unsafe(no_mangle)]
 extern "C" fn glue_queue_job_ended(log: &Log, lane: usize, status: c_int, reason: &mut Reason) -> Outcome {
     vital(log, reason, |queue| {
+        if log.store.has_lost_files() {
+            log.running.wake();
+        }
         queue.job_ended(
             log.jobs[lane].lock().take().ok_or("a job of the log has ended twice")?,
             status,

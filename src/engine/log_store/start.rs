@@ -12,6 +12,7 @@ use std::{mem, thread};
 use parking_lot::Mutex;
 
 use super::directory::Directory;
+use super::running::RunningLog;
 use super::{Entry, Log, Outcome, Piece, Reason, reported};
 use crate::engine::boundary::{or_default, or_fail_node};
 use crate::engine::doubt_files::{self, UNREADABLE};
@@ -82,6 +83,7 @@ extern "C" fn glue_files_open(
         let store = Arc::new(LogStore::new(directory.clone()));
         store.remove_drafts()?;
         *into = Some(Box::new(Log {
+            running: RunningLog::register(&path, directory.clone(), Arc::clone(&store)),
             path,
             directory,
             store,
@@ -198,6 +200,8 @@ extern "C" fn glue_files_start(
             let format = if *packs { "packed" } else { "unpacked" };
             log::info(format_args!("the log is {format} from now on (setting: packed_log)"));
         }
+        // Without the sizes a running node only notices less damage.
+        let _ = log.store.note_sizes();
         *log.queue.lock() = Some(Queue::new(
             start.next_index,
             block_size,
@@ -255,5 +259,11 @@ extern "C" fn glue_files_abandon(log: Option<&Log>) {
 /// NULL is allowed.
 #[unsafe(no_mangle)]
 extern "C" fn glue_files_free(log: Option<Box<Log>>) {
-    or_default(|| log.into_iter().for_each(|log| glue_files_flush(&log)));
+    let Some(log) = log else { return };
+    or_default(|| {
+        glue_files_flush(&log);
+        // A check of the files may still be running.
+        log.directory.is_abandoned.store(true, SeqCst);
+        drop(log);
+    });
 }

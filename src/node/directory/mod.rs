@@ -13,6 +13,7 @@ pub(super) mod inspect;
 pub(super) mod lock_watch;
 pub(super) mod node_id;
 pub(crate) mod reading;
+pub(super) mod rehearsal;
 pub(super) mod storage_settings;
 pub(crate) mod target;
 pub(super) mod tls_settings;

@@ -617,11 +617,11 @@ impl engine::Owner for EngineCallbacks {
         bytes
     }
 
-    fn note(&self) -> Vec<u8> {
+    fn note(&self, writes: bool) -> Vec<u8> {
         let mut bytes = Vec::new();
         if let (Some(note), Some(check)) = (self.note.get(), self.start_check.get()) {
             Profile::encode_note(&note.lock(), &mut bytes);
-            check.report(self.others()).encode(&mut bytes);
+            check.report(self.others(), writes).encode(&mut bytes);
         }
         bytes
     }

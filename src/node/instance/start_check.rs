@@ -9,18 +9,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use rustix::fs::{Access, AtFlags, CWD, accessat};
-use rustix::io::Errno;
 
-use crate::engine::store::files::PAGES;
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::net::{self, Address};
 use crate::node::config::{Config, Pools};
-use crate::node::directory::files::{INFO, LOCK};
-use crate::node::directory::tls_settings;
+use crate::node::directory::{rehearsal, tls_settings};
 use crate::sys;
 use crate::tls::Tls;
-use crate::wire::Setup;
+use crate::wire::{Setup, SharedSetting};
 
 /// The shortest interval between two checks. It limits the cost of programs that ask for the status in a loop.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -30,8 +26,16 @@ const HANDSHAKE: Duration = Duration::from_millis(750);
 pub(super) struct StartCheck {
     voters: u64,
     cluster: Vec<String>,
+    settings: Vec<SharedSetting>,
     dir: PathBuf,
     tls: Option<Arc<Tls>>,
+    is_volatile: bool,
+    /// The checks without and with a test write. Backups and status pages ask often, and must not keep an idle disk busy.
+    checks: [Check; 2],
+}
+
+#[derive(Default)]
+struct Check {
     is_running: AtomicBool,
     /// When the last complete check began, and what it found.
     last: Mutex<(Option<Instant>, Option<String>)>,
@@ -42,23 +46,27 @@ impl StartCheck {
         Arc::new(Self {
             voters: config.options.targets.voters as u64,
             cluster: config.cluster.iter().map(ToString::to_string).collect(),
+            settings: config.shared_settings(),
+            is_volatile: rehearsal::is_volatile(&dir),
             dir,
             tls: config.tls.clone(),
-            is_running: AtomicBool::new(false),
-            last: Mutex::default(),
+            checks: Default::default(),
         })
     }
 
     /// Does not block. `others` are the other members.
-    pub(super) fn report(self: &Arc<Self>, others: Vec<Address>) -> Setup {
-        let (began, problem) = self.last.lock().clone();
-        if began.is_none_or(|it| it.elapsed() >= PAUSE) && !self.is_running.swap(true, Ordering::AcqRel) {
-            let check = Arc::clone(self);
-            if sys::spawn("dqlite-look", move || check.run(others)).is_err() {
-                self.is_running.store(false, Ordering::Release);
+    pub(super) fn report(self: &Arc<Self>, others: Vec<Address>, writes: bool) -> Setup {
+        let check = &self.checks[usize::from(writes)];
+        let (began, problem) = check.last.lock().clone();
+        if began.is_none_or(|it| it.elapsed() >= PAUSE) && !check.is_running.swap(true, Ordering::AcqRel) {
+            let this = Arc::clone(self);
+            if sys::spawn("dqlite-look", move || this.run(others, writes)).is_err() {
+                check.is_running.store(false, Ordering::Release);
             }
         }
         Setup {
+            settings: self.settings.clone(),
+            is_volatile: self.is_volatile,
             voters: self.voters,
             cluster: self.cluster.clone(),
             validity: self.tls.as_deref().map(Tls::validity),
@@ -67,23 +75,13 @@ impl StartCheck {
         }
     }
 
-    fn run(&self, others: Vec<Address>) {
-        let began = Instant::now();
-        let problem = self.check_access().and_then(|()| self.check_certificates(others)).err();
-        *self.last.lock() = (Some(began), problem.map(|it| it.message().to_owned()));
-        self.is_running.store(false, Ordering::Release);
-    }
-
-    /// A running node has these files open or has read them, so it does not notice a new owner or mode.
-    fn check_access(&self) -> Result<()> {
-        let (read, write) = (Access::READ_OK, Access::READ_OK | Access::WRITE_OK);
-        for (name, access) in [("", write), (LOCK, write), (PAGES, write), (INFO, read)] {
-            let path = self.dir.join(name);
-            if accessat(CWD, &path, access, AtFlags::EACCESS) == Err(Errno::ACCESS) {
-                return Err(Error::invalid(format!("{}: {}", path.display(), Errno::ACCESS)));
-            }
-        }
-        Ok(())
+    fn run(&self, others: Vec<Address>, writes: bool) {
+        let (began, check) = (Instant::now(), &self.checks[usize::from(writes)]);
+        let checked = rehearsal::start(&self.dir)
+            .and_then(|()| self.check_certificates(others))
+            .and_then(|()| if writes { rehearsal::write(&self.dir) } else { Ok(()) });
+        *check.last.lock() = (Some(began), checked.err().map(|it| it.message().to_owned()));
+        check.is_running.store(false, Ordering::Release);
     }
 
     fn check_certificates(&self, others: Vec<Address>) -> Result<()> {

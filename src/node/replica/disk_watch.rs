@@ -33,13 +33,13 @@ impl DiskWatch {
             return None;
         }
         // This call also makes the engine look whether a checkpoint is due.
-        let leads = (storage.store.is_in_files() || state == DiskState::Failing)
+        let leads = (storage.store.is_in_files() || state != DiskState::Full)
             && peers.node.status().is_ok_and(|status| status.leads);
         if state != DiskState::Ok && self.last_attempt.is_none_or(|last| last.elapsed() >= AGAIN) {
             if leads {
                 hand_over(peers, state);
             }
-            if state == DiskState::Missing && !peers.node.callbacks().is_dir_gone() {
+            if storage.store.lacks_page_file() && !peers.node.callbacks().is_dir_gone() {
                 self.restore(peers, storage);
             }
             self.last_attempt = Some(Instant::now());

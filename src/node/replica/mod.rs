@@ -4,6 +4,7 @@
 mod catch_up;
 mod comparison;
 mod disk_watch;
+mod log_watch;
 mod outvoted;
 mod peers;
 mod repair;
@@ -42,6 +43,7 @@ pub(crate) fn run(background: &Background, instance: &Weak<Instance>) {
             catch_up: catch_up::CatchUp::default(),
             comparison: comparison::Comparison::default(),
             disk_watch: disk_watch::DiskWatch::default(),
+            log_watch: log_watch::LogWatch::default(),
             repair: repair::Repair::default(),
             scrub: scrub::Scrub::new(scrub, &storage.store),
         };
@@ -56,6 +58,7 @@ struct Tasks {
     catch_up: catch_up::CatchUp,
     comparison: comparison::Comparison,
     disk_watch: disk_watch::DiskWatch,
+    log_watch: log_watch::LogWatch,
     repair: repair::Repair,
     scrub: scrub::Scrub,
 }
@@ -83,6 +86,7 @@ impl Tasks {
             let next = [
                 // First, because statements wait for it.
                 self.repair.run(&peers, storage),
+                self.log_watch.run(&peers, storage),
                 self.disk_watch.run(&peers, storage),
                 self.comparison.run(&peers, storage),
                 self.scrub.run(&storage.store),

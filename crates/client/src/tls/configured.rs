@@ -186,6 +186,7 @@ impl Tls {
         let mut look = self.looked.lock();
         self.read_changed(&mut look);
         look.refusal.clone().map_or(Ok(()), Err)?;
+        check_overlap(&self.current())?;
         let mut missing = self.sources.required.iter().filter(|pem| pem.stamp().is_none());
         missing.try_for_each(|pem| source::pool(pem, false).map(drop))
     }
@@ -229,7 +230,10 @@ impl Tls {
                 self.warned_at.store(0, Ordering::Relaxed);
             }
         }
-        for (index, (rights, pem)) in self.sources.others.iter().enumerate() {
+        // From the highest rights down, so that an authority which leaves two pools at once does not seem to rise.
+        let mut pools = Vec::from_iter(self.sources.others.iter().enumerate());
+        pools.sort_by_key(|(_, (rights, _))| std::cmp::Reverse(*rights));
+        for (index, (rights, pem)) in pools {
             let current = self.current();
             let read = source::pool(pem, true);
             if read.as_ref().is_ok_and(|read| *read == current.others[index].1) {
@@ -258,14 +262,14 @@ impl Tls {
         }
     }
 
-    /// Switches to the newly `loaded` certificates. Fails if loading has failed, or if the switch would give the rights of
-    /// cluster members to peers that currently have fewer rights.
+    /// Switches to the newly `loaded` certificates. Fails if loading has failed, or if the switch would raise a peer's rights.
     fn replace(&self, loaded: Result<Arc<Loaded>>) -> Result<()> {
         let loaded = loaded.and_then(|loaded| match loaded.pools.promotes(&self.current().pools) {
-            Some(rights) => Err(Error::invalid(format!(
-                "former {} would become members, because the members' pool trusts the root of their authority; remove \
-                 that root from the members' pool",
-                rights.owners()
+            Some((old, new)) => Err(Error::invalid(format!(
+                "former {0} would become {1}, because the {1}' pool trusts their authority or its root; remove that from \
+                 the {1}' pool",
+                old.owners(),
+                new.owners()
             ))),
             None => Ok(loaded),
         })?;
@@ -408,7 +412,21 @@ impl Tls {
     }
 }
 
+fn check_overlap(loaded: &Loaded) -> Result<()> {
+    loaded.pools.overlap().map_or(Ok(()), |(lower, higher)| {
+        Err(Error::invalid(format!(
+            "an authority is in the pools of both the {0} and the {1}, so the {0} become {1} at a start without their pool; \
+             remove it from the {1}' pool",
+            lower.owners(),
+            higher.owners()
+        )))
+    })
+}
+
 fn warn_of_overlap(loaded: &Loaded) {
+    if let Err(error) = check_overlap(loaded) {
+        log::warn(format_args!("TLS: {error}"));
+    }
     if let Some(rights) = loaded.pools.below_members() {
         log::warn(format_args!(
             "TLS: the members' pool trusts the root of the authority of the {0}, so the {0} have all rights on a node \

@@ -41,7 +41,7 @@ pub enum DiskState {
     Full,
     /// An operation on the data directory has failed for another reason than a full disk.
     Failing,
-    /// The page file was deleted or replaced while the node has it open.
+    /// The page file, or a file of the log, was deleted or replaced while the node runs.
     Missing,
 }
 
@@ -59,7 +59,7 @@ impl DiskState {
             Self::Ok => None,
             Self::Full => Some("the disk of the data directory is full"),
             Self::Failing => Some("the data directory cannot be written"),
-            Self::Missing => Some("the file `pages` was deleted or replaced"),
+            Self::Missing => Some("the file `pages` or a file of the log was deleted or replaced"),
         }
     }
 }

@@ -58,6 +58,16 @@ pub trait File: Send {
         Ok(())
     }
 
+    /// Returns true if another program has deleted or shortened this result of `Disk::allocate`. Does not wait for the disk.
+    fn is_deleted_or_cut(&self) -> bool {
+        false
+    }
+
+    /// Reads the beginning of a result of `Disk::allocate`. No write may follow.
+    fn read_back(&self, into: &mut [u8]) -> io::Result<()> {
+        self.read_at(into, 0)
+    }
+
     /// Returns the descriptor for asynchronous writes, if the file is a real one.
     fn descriptor(&self) -> Option<i32> {
         None

@@ -13,6 +13,7 @@ pub mod mark;
 pub mod names;
 pub mod packing;
 mod queue;
+mod running;
 mod segments;
 #[cfg(any(test, feature = "simulated"))]
 pub mod simulated;
@@ -50,6 +51,7 @@ pub struct LogStore {
     /// The stored bytes that the next packed segment will probably have. None if segments are plain.
     expected_size: Mutex<Option<usize>>,
     is_stopping: AtomicBool,
+    watch: running::Watch,
 }
 
 impl LogStore {
@@ -60,6 +62,7 @@ impl LogStore {
             vote: Mutex::default(),
             expected_size: Mutex::new(None),
             is_stopping: AtomicBool::new(false),
+            watch: running::Watch::default(),
         }
     }
 
@@ -103,17 +106,17 @@ impl LogStore {
     }
 
     pub fn set_term(&self, term: u64) -> io::Result<()> {
-        self.store_vote(term, 0)
+        self.store_vote(&mut self.vote.lock(), term, 0)
     }
 
     pub fn set_vote(&self, candidate: u64) -> io::Result<()> {
-        let term = self.vote.lock().term;
-        self.store_vote(term, candidate)
+        let mut newest = self.vote.lock();
+        let term = newest.term;
+        self.store_vote(&mut newest, term, candidate)
     }
 
     /// Overwrites the older of the two files. After a failure the next call writes the same file, so the other one stays valid.
-    fn store_vote(&self, term: u64, voted_for: u64) -> io::Result<()> {
-        let mut newest = self.vote.lock();
+    fn store_vote(&self, newest: &mut Vote, term: u64, voted_for: u64) -> io::Result<()> {
         let version = newest.version.saturating_add(1);
         let vote = Vote {
             version,

@@ -93,6 +93,8 @@ pub struct Queue<A> {
     ended: VecDeque<(A, i32)>,
     /// Whether the owner is still reporting refused appends. Raft's log in memory has their entries until then.
     is_refusing: bool,
+    /// The owner copies `LogStore::refuses_commands` here. Other entries pass, because a new leader needs one to serve reads.
+    pub refuses_commands: bool,
 
     changes: VecDeque<Change>,
     begun_changes: u64,
@@ -107,7 +109,7 @@ pub struct Queue<A> {
     /// Belongs to the current segment. None if segments are plain.
     packer: Option<Packer>,
     full: VecDeque<OpenSegment>,
-    /// Whether one of the unfinished segments may hold a refused write.
+    /// Whether one of the unfinished segments may hold a refused write, or may have lost its entries.
     has_remains: bool,
     spares: VecDeque<OpenSegment>,
     wants_spares: bool,
@@ -134,6 +136,7 @@ impl<A: Append> Queue<A> {
             write: None,
             ended: VecDeque::new(),
             is_refusing: false,
+            refuses_commands: false,
             changes: VecDeque::new(),
             begun_changes: 0,
             change: None,
@@ -331,6 +334,11 @@ impl<A: Append> Queue<A> {
         waiting.changes == self.begun_changes && self.current.as_ref().is_some_and(has_room)
     }
 
+    fn must_refuse(&self) -> bool {
+        let has_command = |it: &Waiting<A>| it.append.entries().any(|entry| entry.kind == COMMAND);
+        self.refuses_commands && self.write.is_none() && self.waiting.iter().any(has_command)
+    }
+
     fn lacks_segment(&self) -> bool {
         self.write.is_none() && self.spares.is_empty() && self.waiting.front().is_some_and(|first| !self.fits(first))
     }
@@ -346,8 +354,17 @@ impl<A: Append> Queue<A> {
         if (is_changing && keeps("write_after_change")) || (self.has_remains && keeps("write_after_cut")) {
             return None;
         }
-        if !self.fits(first) {
+        if self.must_refuse() {
+            return None;
+        }
+        let is_harmed = self.current.as_ref().is_some_and(|it| it.file.is_deleted_or_cut());
+        if is_harmed || !self.fits(first) {
+            self.spares.retain(|it| !it.file.is_deleted_or_cut());
             self.full.extend(self.current.take());
+            if is_harmed {
+                self.has_remains = true;
+                return None;
+            }
             self.current = Some(OpenSegment {
                 first: self.next_written,
                 ..self.spares.pop_front()?
@@ -407,6 +424,9 @@ impl<A: Append> Queue<A> {
         }
         if self.phase != Phase::Open {
             return (!self.spares.is_empty()).then(|| Job::Discard(take(&mut self.spares).into()));
+        }
+        if self.must_refuse() {
+            return Some(Job::Refuse);
         }
         ((self.wants_spares && self.spares.len() < SPARES) || (self.lacks_segment() && !self.awaits_room)).then(|| {
             self.has_freed = false;
@@ -503,8 +523,9 @@ impl<A: Append> Queue<A> {
                     self.refuse_waiting(status);
                 }
             }
+            Job::Refuse if self.must_refuse() => self.refuse_waiting(status),
             // A start removes blank segments too.
-            Job::Discard(_) => {}
+            Job::Discard(_) | Job::Refuse => {}
             Job::Finish(_) if status != 0 => return self.fail(NOT_FINISHED),
             Job::Finish(_) => {
                 self.has_remains &= !self.full.is_empty();

@@ -26,6 +26,8 @@ pub enum Job {
     Prepare(u64, Result<OpenSegment, ErrorKind>),
     /// Removes segments that were never written to.
     Discard(Vec<OpenSegment>),
+    /// Fails, and so do the waiting appends. Raft survives a refusal only if it comes later than its request.
+    Refuse,
     Finish(Option<OpenSegment>),
     /// Removes the entries from this index on.
     Truncate(u64),
@@ -46,7 +48,7 @@ pub enum Lane {
 impl Job {
     pub fn lane(&self) -> Lane {
         match self {
-            Self::Prepare(..) | Self::Discard(_) => Lane::Spares,
+            Self::Prepare(..) | Self::Discard(_) | Self::Refuse => Lane::Spares,
             Self::Finish(_) => Lane::Finishing,
             Self::Truncate(_) | Self::Snapshot => Lane::Changes,
         }
@@ -64,6 +66,7 @@ impl LogStore {
             Job::Discard(spares) => spares
                 .drain(..)
                 .try_for_each(|spare| self.disk.remove(&names::open(spare.counter))),
+            Job::Refuse => Err(io::Error::other("files of the log are lost")),
             Job::Finish(segment) => self.finish(&segment.take().ok_or(ErrorKind::InvalidInput)?),
             Job::Truncate(index) => self.truncate(*index),
             Job::Snapshot => Err(ErrorKind::InvalidInput.into()),
@@ -90,8 +93,12 @@ impl LogStore {
 
     fn finish(&self, segment: &OpenSegment) -> io::Result<()> {
         let name = names::open(segment.counter);
+        let (_changing, is_harmed) = (self.changing(), segment.file.is_deleted_or_cut());
+        let is_gone = || matches!(if_found(self.disk.size(&name)), Ok(None));
         if segment.entries == 0 {
-            self.disk.remove(&name)?;
+            self.disk
+                .remove(&name)
+                .or_else(|error| if is_gone() { Ok(()) } else { Err(error) })?;
             return self.sync_names("sync_refused_segment");
         }
         // A segment that a snapshot has ended early says little about the next one.
@@ -101,7 +108,33 @@ impl LogStore {
             *expected = self.disk.segment_size().min(segment.used + segment.used / 8);
         }
         let closed = names::closed(segment.first, segment.first + segment.entries - 1);
-        self.close_segment(&*segment.file, segment.used, &name, &closed)
+        if !is_harmed {
+            match self.close_segment(&*segment.file, segment.used, &name, &closed) {
+                Err(error) if error.kind() == ErrorKind::NotFound && is_gone() => {}
+                finished => return finished,
+            }
+        }
+        self.disk.may_change()?;
+        // The node must keep running, because its memory may have the only copy of these entries.
+        if self.rescue(segment, &closed).is_err() {
+            self.note_lost_files();
+        }
+        if_found(self.disk.remove(&name))?;
+        self.disk.sync()
+    }
+
+    /// Stores a segment that another program has deleted, moved or shortened, if its open file still has all entries.
+    fn rescue(&self, segment: &OpenSegment, closed: &str) -> io::Result<()> {
+        let mut bytes = Vec::new();
+        bytes.try_reserve_exact(segment.used)?;
+        bytes.resize(segment.used, 0);
+        segment.file.read_back(&mut bytes)?;
+        if entries::read(&bytes).1 != bytes.len() {
+            return Err(ErrorKind::InvalidData.into());
+        }
+        // People delete these files when the disk is full.
+        segment.file.set_len(segment.used as u64)?;
+        self.create(closed, |draft| draft.write([&bytes[..]]))
     }
 
     /// Cuts an open segment to `size`, and gives it its final name.
@@ -109,6 +142,7 @@ impl LogStore {
         self.disk.may_change()?;
         file.set_len(size as u64)?;
         sync_file(file, "sync_finished_file")?;
+        self.note_size(to, size as u64);
         self.disk.rename(from, to)?;
         // If the next segment got its name first, the log would have a gap.
         self.sync_names("sync_finished_name")
@@ -137,6 +171,7 @@ impl LogStore {
 
     /// All segments with entries are closed by now. None has `index` if the disk has refused that entry.
     fn truncate(&self, index: u64) -> io::Result<()> {
+        let _changing = self.changing();
         if keeps("forget_before_truncation") {
             self.recorder.forget_from(index)?;
         }

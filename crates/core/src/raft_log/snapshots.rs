@@ -69,6 +69,9 @@ impl LogStore {
     }
 
     fn reaches(&self, index: u64) -> io::Result<bool> {
+        if self.has_lost_files() && self.recorder.recorded().end() >= index {
+            return Ok(true);
+        }
         let names = self.disk.list()?;
         // Behind a snapshot from the leader there may be no log.
         Ok(names::closed_segments(&names)
@@ -92,7 +95,9 @@ impl LogStore {
     }
 
     fn remove_covered(&self, snapshot: &NewSnapshot<'_>) -> io::Result<()> {
+        let _changing = self.changing();
         let names = self.disk.list()?;
+        self.forget_sizes(&names, snapshot.index);
         let segments = names::closed_segments(&names);
         self.recorder
             .snapshot_written(snapshot.index, segments.first().map_or(0, |oldest| oldest.first));
@@ -103,7 +108,9 @@ impl LogStore {
         if snapshot.trailing == 0 {
             return self.remove_replaced_log(&names, snapshot.index);
         }
-        let covered = snapshot.index.saturating_sub(snapshot.trailing);
+        // A start must not come across a gap or a shortened segment.
+        let trailing = if self.has_lost_files() { 0 } else { snapshot.trailing };
+        let covered = snapshot.index.saturating_sub(trailing);
         for segment in segments.iter().take_while(|segment| segment.last <= covered) {
             self.disk.remove(segment.name)?;
         }

@@ -302,6 +302,17 @@ impl Store {
         self.snapshots.owed.store(KEPT, Relaxed);
     }
 
+    /// Returns true if a snapshot is being written, or the last one could not be stored.
+    pub fn is_saving(&self) -> bool {
+        self.snapshots.is_behind.load(Relaxed) || self.snapshots.work.lock().is_refused
+    }
+
+    /// Compares the page file with the last checkpoint, as a start does.
+    pub fn check_page_file(&self) -> Result<()> {
+        let last = self.snapshots.work.lock().last.clone();
+        last.map_or(Ok(()), |it| it.check_file(&self.blocks))
+    }
+
     pub fn owes_snapshots(&self) -> bool {
         self.snapshots.owed.load(Relaxed) > 0
     }

@@ -78,6 +78,7 @@ pub(super) struct Watch {
     is_tight: AtomicBool,
     is_full: AtomicBool,
     is_missing: AtomicBool,
+    lacks_log: AtomicBool,
     is_log_full: AtomicBool,
     directory: Mutex<DiskState>,
     is_majority_full: AtomicBool,
@@ -158,6 +159,12 @@ impl Store {
     }
 
     pub(super) fn check_room(&self, pages: usize, demand: Demand) -> Result<()> {
+        if self.watch.lacks_log.load(Relaxed) {
+            return Err(Fault::Write(
+                "files of the log were deleted or cut off. Do not stop the node, which is storing its databases again"
+                    .into(),
+            ));
+        }
         if demand == Demand::Grows && self.watch.is_majority_full.load(Relaxed) {
             return Err(Fault::Refused(
                 "database or disk is full: too few voters have room on their disks; dqlitepy status names them. Free some, or \
@@ -191,7 +198,7 @@ impl Store {
         self.measure_disk();
         let directory = *self.watch.directory.lock();
         match self.checkpoint_failure() {
-            _ if self.watch.is_missing.load(Relaxed) => DiskState::Missing,
+            _ if self.lacks_page_file() || self.watch.lacks_log.load(Relaxed) => DiskState::Missing,
             Some(Fault::Write(_) | Fault::Sync(_)) => DiskState::Failing,
             _ if directory != DiskState::Ok => directory,
             Some(Fault::DiskFull) => DiskState::Full,
@@ -215,6 +222,15 @@ impl Store {
         if std::mem::replace(&mut *self.watch.directory.lock(), state) != state {
             self.wake();
         }
+    }
+
+    pub fn lacks_page_file(&self) -> bool {
+        self.watch.is_missing.load(Relaxed)
+    }
+
+    /// Records whether a start would lack files of the log or the snapshots.
+    pub fn note_lost_log(&self, is_lost: bool) {
+        self.watch.lacks_log.store(is_lost, Relaxed);
     }
 
     /// Records whether the disk lacks room for the next log segment.

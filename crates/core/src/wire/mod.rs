@@ -54,7 +54,7 @@ pub use request::{When, encode_empty, encode_failure, encode_metrics};
 pub use response::{Response, Role, Update, Writer};
 pub use rows::{End, Rows};
 pub use sessions::{Follower, Process, SESSION_ENDED, SessionInfo, State, host_mark};
-pub use setup::Setup;
+pub use setup::{Setup, SharedSetting};
 pub use store::StoreReport;
 pub use table::Request;
 pub use value::Value;

@@ -16,6 +16,8 @@ const MARK: u64 = u64::from_le_bytes(*b"profile?");
 const SHARING_MARK: u64 = u64::from_le_bytes(*b"sharing?");
 /// The magic value with which a LEADER request asks for the node's note.
 const NOTE_MARK: u64 = u64::from_le_bytes(*b"comment?");
+/// The same, and the node also tests its disk with a write.
+const CHECK_MARK: u64 = u64::from_le_bytes(*b"restart?");
 
 const NEW: u64 = 1;
 const EMPTY: u64 = 2;
@@ -91,6 +93,11 @@ impl Profile {
 
     pub fn encode_note_request(out: &mut Vec<u8>) {
         encode_marked(NOTE_MARK, out);
+    }
+
+    /// A node before 0.9 answers without a note and a setup.
+    pub fn encode_check_request(out: &mut Vec<u8>) {
+        encode_marked(CHECK_MARK, out);
     }
 
     pub fn encode_note(note: &str, out: &mut Vec<u8>) {

@@ -2,8 +2,8 @@
 
 use super::cursor::{Cursor, Malformed, put_text, put_u64};
 
-/// With texts of these many bytes, a setup fits into GLUE_PROFILE_SIZE after the longest note.
-const LONGEST_LIST: usize = 3000;
+/// With texts of these many bytes, a setup fits into GLUE_PROFILE_SIZE after the longest note, and has 700 bytes for its settings.
+const LONGEST_LIST: usize = 2500;
 const LONGEST_PROBLEM: usize = 1000;
 
 /// Says which cluster the operator intends, and whether the node could start again.
@@ -18,6 +18,18 @@ pub struct Setup {
     pub checked_ms_ago: Option<u64>,
     /// Why a start would fail, according to that check.
     pub problem: Option<String>,
+    /// Whether a reboot empties the data directory. Since 0.9, like `settings`.
+    pub is_volatile: bool,
+    pub settings: Vec<SharedSetting>,
+}
+
+/// A setting that should be the same on each member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SharedSetting {
+    pub key: String,
+    pub value: String,
+    /// Whether a difference can cost data or the service.
+    pub must_agree: bool,
 }
 
 impl Setup {
@@ -33,18 +45,40 @@ impl Setup {
         put_text(list.as_bytes(), out);
         let problem = self.problem.as_deref().unwrap_or_default().as_bytes();
         put_text(&problem[..problem.len().min(LONGEST_PROBLEM)], out);
+        put_u64(self.is_volatile.into(), out);
+        put_u64(self.settings.len() as u64, out);
+        for setting in &self.settings {
+            put_text(setting.key.as_bytes(), out);
+            put_text(setting.value.as_bytes(), out);
+            put_u64(setting.must_agree.into(), out);
+        }
     }
 
     pub(super) fn decode(from: &mut Cursor<'_>) -> Result<Self, Malformed> {
         let (voters, start, end) = (from.u64("voters")?, from.u64("valid from")?, from.u64("valid until")?);
         let age = from.u64("age of the check")?;
-        let mut text = |what| from.text(what).map(|it| String::from_utf8_lossy(it).into_owned());
-        Ok(Self {
+        let text = |from: &mut Cursor<'_>, what| from.text(what).map(|it| String::from_utf8_lossy(it).into_owned());
+        let mut setup = Self {
             voters,
-            cluster: text("cluster list")?.split_terminator(',').map(str::to_owned).collect(),
+            cluster: text(from, "cluster list")?
+                .split_terminator(',')
+                .map(str::to_owned)
+                .collect(),
             validity: (end != 0).then_some((start, end)),
             checked_ms_ago: (age != u64::MAX).then_some(age),
-            problem: Some(text("problem")?).filter(|it| !it.is_empty()),
-        })
+            problem: Some(text(from, "problem")?).filter(|it| !it.is_empty()),
+            ..Self::default()
+        };
+        if !from.is_empty() {
+            setup.is_volatile = from.u64("setup flags")? & 1 != 0;
+            for _ in 0..from.u64("number of settings")? {
+                setup.settings.push(SharedSetting {
+                    key: text(from, "key")?,
+                    value: text(from, "value")?,
+                    must_agree: from.u64("rule")? & 1 != 0,
+                });
+            }
+        }
+        Ok(setup)
     }
 }

@@ -7,6 +7,8 @@ use std::path::Path;
 use dqlitepy::{Role, verify_directory};
 use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_base::report;
+use rustix::fs::{Mode, OFlags};
+use rustix::io::Errno;
 use serde_json::json;
 
 use super::directory_report::{Directory, Problem};
@@ -41,6 +43,7 @@ pub(crate) fn doctor(directories: &[String], as_json: bool) -> Result<i32> {
 fn examine(directory: &str) -> Result<Directory> {
     let mut found = Directory::new(directory, &verify_directory(directory)?)?;
     found.problems.extend(locked_out(Path::new(directory)));
+    found.problems.extend(unwritable(directory, found.running));
     let disk = rustix::fs::statvfs(directory);
     let disk = disk.map_err(|error| Failure::new(format!("{directory}: the free space is not known: {error}")))?;
     let free = disk.f_bavail * disk.f_frsize;
@@ -60,6 +63,31 @@ fn examine(directory: &str) -> Result<Directory> {
         });
     }
     Ok(found)
+}
+
+/// Creates a file without a name, as a start does. A stopped node's directory may be a copy that is read-only on purpose.
+fn unwritable(directory: &str, is_running: bool) -> Option<Problem> {
+    // These concern the caller's rights or the flag, and say nothing about the disk.
+    const OTHERS: [Errno; 6] = [
+        Errno::ACCESS,
+        Errno::PERM,
+        Errno::OPNOTSUPP,
+        Errno::ISDIR,
+        Errno::NOENT,
+        Errno::INVAL,
+    ];
+    let error = rustix::fs::open(
+        directory,
+        OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC,
+        Mode::empty(),
+    )
+    .err()?;
+    (!OTHERS.contains(&error)).then(|| Problem {
+        severe: is_running,
+        file: String::new(),
+        what: format!("no file can be created here, so the node cannot write or start: {error}"),
+        advice: "Check the disk, its mount options and the kernel's log".to_owned(),
+    })
 }
 
 /// Finds what root has copied into the directory, and the node's user cannot read. The library's report misses that if root asks.

@@ -105,9 +105,22 @@ impl Conn {
         self.answer(name, deadline)
     }
 
-    pub(crate) fn ask_for_note(&mut self, deadline: Instant) -> Result<(Option<String>, Option<Setup>), Broken> {
-        self.call_marked(Profile::encode_note_request, deadline)?;
-        Profile::decode_note(self.last_body()).map_err(|fault| garbled("LEADER", &fault))
+    /// With `writes`, the node also tests its disk, if its release can.
+    pub(crate) fn ask_for_note(
+        &mut self,
+        writes: bool,
+        deadline: Instant,
+    ) -> Result<(Option<String>, Option<Setup>), Broken> {
+        let encode: fn(&mut Vec<u8>) = if writes {
+            Profile::encode_check_request
+        } else {
+            Profile::encode_note_request
+        };
+        self.call_marked(encode, deadline)?;
+        match Profile::decode_note(self.last_body()).map_err(|fault| garbled("LEADER", &fault))? {
+            (_, None) if writes => self.ask_for_note(false, deadline),
+            answer => Ok(answer),
+        }
     }
 
     /// Decodes the profile in the last answer, and notes the node's cluster and features.

@@ -64,6 +64,15 @@ pub struct Doubt {
 impl Client {
     /// Returns the status of the node at `address`, which need not be the leader.
     pub fn status(&self, address: &Address) -> Result<Status> {
+        self.ask_for_status(address, false)
+    }
+
+    /// Like `status`, but the node also tests its disk with a write.
+    pub fn check(&self, address: &Address) -> Result<Status> {
+        self.ask_for_status(address, true)
+    }
+
+    fn ask_for_status(&self, address: &Address, writes: bool) -> Result<Status> {
         let deadline = self.deadline();
         let mut conn = self.connector.dial(&address.to_string(), deadline)?;
         let metadata = describe(&mut conn, deadline)?;
@@ -74,7 +83,7 @@ impl Client {
             None => None,
         };
         let (note, setup) = match node.profile.as_ref().is_some_and(|it| it.has_note || it.has_setup) {
-            true => conn.ask_for_note(deadline).map_err(Broken::into_error)?,
+            true => conn.ask_for_note(writes, deadline).map_err(Broken::into_error)?,
             false => (None, None),
         };
         Ok(Status {

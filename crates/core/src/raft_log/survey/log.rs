@@ -29,7 +29,7 @@ pub struct Log {
     pub end_behind_damage: u64,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Segment {
     pub name: String,
     pub open: bool,

@@ -1,0 +1,113 @@
+//! Runs a start's checks on the directory of a running node, without reading its log or its databases.
+
+use std::io::{self, Write};
+use std::path::Path;
+use std::sync::Weak;
+
+use dqlitepy_os::unnamed_file;
+use rustix::fs::{Access, AtFlags, CWD, accessat};
+use rustix::io::Errno;
+
+use super::files::{self, CLUSTER_ID, INFO, LOCK};
+use super::reading::Reading;
+use crate::engine::doubt_files;
+use crate::engine::log_store::running::RunningLog;
+use crate::error::{Error, Result};
+use crate::listener::Private;
+use crate::log;
+use crate::pages::PAGE_SIZE;
+use crate::raft_log::manifest::MANIFEST;
+use crate::raft_log::names::{Kind, PAGES, kind_of};
+
+/// Fails if the next start would fail, lose data, or keep the member from voting.
+pub(crate) fn start(dir: &Path) -> Result<()> {
+    let failed = |what: &dyn std::fmt::Display| Error::internal(format!("{}: {what}", dir.display()));
+    check_rights(dir)?;
+    let log = RunningLog::of(dir).ok_or_else(|| failed(&"the node is stopping"))?;
+    log.may_change().map_err(|error| failed(&error))?;
+    if let Some(damage) = lost_data(dir, &log).map_err(|error| failed(&error))? {
+        log.wake();
+        return Err(failed(&format!(
+            "{damage}. Do not stop the node, which is storing its databases again"
+        )));
+    }
+    restore_records(dir, &log).map_err(|error| failed(&error))?;
+    files::read_format_mark(dir, Reading::Strict)?;
+    files::load_info(dir)?.ok_or_else(|| failed(&format!("{INFO} is missing")))?;
+    files::load_join(dir)?;
+    files::read_checked(dir, CLUSTER_ID)?;
+    Private::read_key(dir)?;
+    match log.pages.get().and_then(Weak::upgrade) {
+        Some(pages) if pages.check_page_file().is_err() => Err(failed(&format!(
+            "{PAGES} is missing or cut off. If this lasts, back up the databases, and then give the member an empty directory"
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// A running node has its files open or has read them, so it does not notice a new owner or mode.
+fn check_rights(dir: &Path) -> Result<()> {
+    let (read, write) = (Access::READ_OK, Access::READ_OK | Access::WRITE_OK);
+    for name in [String::new()].into_iter().chain(files::list(dir)?) {
+        let access = match kind_of(&name) {
+            Some(Kind::ClosedSegment { .. } | Kind::Snapshot(_)) => read,
+            Some(Kind::Vote | Kind::OpenSegment(_)) => write,
+            None if ["", LOCK, PAGES, MANIFEST].contains(&name.as_str()) => write,
+            Some(Kind::Draft) | None => continue,
+        };
+        let path = dir.join(name);
+        match accessat(CWD, &path, access, AtFlags::EACCESS) {
+            // The survey decides whether a file may be missing.
+            Ok(()) | Err(Errno::NOENT) => {}
+            // Sandboxes refuse this call, so an attempt decides.
+            Err(_) => {
+                let opened = std::fs::File::options().read(true).write(access == write).open(&path);
+                let opened = if path.is_dir() {
+                    unnamed_file::create(dir)
+                } else {
+                    opened
+                };
+                crate::raft_log::if_found(opened)
+                    .map_err(|error| Error::invalid(format!("{}: {error}", path.display())))?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Describes the first file of the log or the snapshots that a start would miss.
+pub(crate) fn lost_data(dir: &Path, log: &RunningLog) -> io::Result<Option<String>> {
+    let list = || files::list(dir).map_err(|error| io::Error::other(error.message()));
+    let found = log.store.survey(&Reading::Strict.of(dir), list)?;
+    Ok(found.map(|it| format!("{} {}", it.file, it.what)))
+}
+
+/// Writes the small files again whose content the node has in its memory, if they are lost.
+pub(crate) fn restore_records(dir: &Path, log: &RunningLog) -> io::Result<()> {
+    let tell = |what: &str, is_restored: bool| {
+        if is_restored {
+            log::warn(format_args!(
+                "{}: {what} was missing or damaged, and is written again",
+                dir.display()
+            ));
+        }
+    };
+    // First, because a lack of descriptors then ends this function before it counts as a failure of the disk.
+    tell("the node's vote", log.store.restore_votes(&Reading::Strict.of(dir))?);
+    tell("the manifest", log.store.recorder.restore()?);
+    tell("the file `starts`", doubt_files::restore_starts(dir, log)?);
+    Ok(())
+}
+
+/// Stores one block durably. An idle node has no other way to learn that its disk has stopped working.
+pub(crate) fn write(dir: &Path) -> Result<()> {
+    unnamed_file::create(dir)
+        .and_then(|mut file| file.write_all(&[1; PAGE_SIZE]).and_then(|()| file.sync_data()))
+        .map_err(|error| Error::internal(format!("writing a test file in {}: {error}", dir.display())))
+}
+
+/// Returns true if the directory is on tmpfs or ramfs.
+pub(crate) fn is_volatile(dir: &Path) -> bool {
+    const IN_MEMORY: [i128; 2] = [0x0102_1994, 0x8584_58f6];
+    rustix::fs::statfs(dir).is_ok_and(|found| IN_MEMORY.contains(&found.f_type.into()))
+}
