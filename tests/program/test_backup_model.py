@@ -33,7 +33,9 @@ PEER_BUGS = {
     "stuck_peer": "no peer has taken over",
     "living_peer": "several peers store the same change",
 }
-BUGS |= CONTAINER_BUGS | MOMENT_BUGS | PEER_BUGS
+LOSS_BUGS = {"lost_end": "a stale store passes the check"}
+MODELS = {"containers": CONTAINER_BUGS, "moments": MOMENT_BUGS, "peers": PEER_BUGS, "losses": LOSS_BUGS}
+BUGS |= CONTAINER_BUGS | MOMENT_BUGS | PEER_BUGS | LOSS_BUGS
 
 
 def test_each_marked_rule_has_a_case():
@@ -46,9 +48,7 @@ def test_each_marked_rule_has_a_case():
 @pytest.mark.parametrize("bug", BUGS)
 def test_the_model_finds_a_planted_bug(bug):
     environment = {**os.environ, "DQLITEPY_BACKUP_SEED": "1", "DQLITEPY_BACKUP_SEEDS": "60", "DQLITEPY_TEST_WITHOUT_RULE": bug}
-    model = (
-        "containers" if bug in CONTAINER_BUGS else "moments" if bug in MOMENT_BUGS else "peers" if bug in PEER_BUGS else "model"
-    )
+    model = next((name for name, bugs in MODELS.items() if bug in bugs), "model")
     # The same packages as in scripts/test, so that cargo compiles nothing again.
     script = 'source scripts/packages.sh && scripts/cargo test --quiet --release --locked "${program[@]}" --lib "$0"'
     command = ["bash", "-c", script, f"{model}::restores_bring_what_was_stored"]

@@ -25,7 +25,7 @@ from stores import (
     wait_for_version,
     write_and_wait,
 )
-from support import BUSY, host_and_port, wait_until
+from support import host_and_port, wait_until
 from support.harness import Cluster
 from support.program import Server, run, servers
 from wrong_clock import HOUR, MINUTE, WrongClock
@@ -221,11 +221,10 @@ def test_the_check_looks_at_each_database(node: Cluster, folder: Folder, tmp_pat
         next(folder.root.glob("v2/b.db/*/*.lz4")).write_bytes(b"")
     else:
         sql(node, "CREATE TABLE u(a)", name)
-    assert f"{fault} {name}" in fails(*check)
+    assert (f"{name} cannot be restored" if "damaged" in fault else f"{fault} {name}") in fails(*check)
 
 
 @pytest.mark.long
-@pytest.mark.xfail(strict=True, reason="A member that cannot copy keeps the backup (docs/reference/known-faults.md)")
 def test_a_member_that_cannot_copy_is_replaced(tmp_path: Path) -> None:
     with MockStore() as mock, Cluster(tmp_path, 2, node=Server) as cluster:
         mock.override = refuse_faulty_steps
@@ -234,4 +233,4 @@ def test_a_member_that_cannot_copy_is_replaced(tmp_path: Path) -> None:
             server.serve(None, "--backup=s3://backups/db", program=None, **variables)
             server.wait_for_log(expected)
         sql(cluster, "CREATE TABLE t(a)")
-        wait_until(lambda: COPIES in cluster[2].log(), 45 / BUSY, "the other member's copy")
+        wait_until(lambda: COPIES in cluster[2].log(), 90, "the other member's copy")

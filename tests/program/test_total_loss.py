@@ -154,12 +154,7 @@ def test_a_recovered_copy_does_not_vouch_for_later_writes(node: Cluster, folder:
     assert "--from-cluster" in messages
 
 
-DIVERGED = pytest.mark.xfail(
-    strict=True, reason="A recovery from a diverged log can expire newer backups (docs/reference/known-faults.md)"
-)
-
-
-@pytest.mark.parametrize("case", ["complete", "one_write_behind", "earlier_release", pytest.param("diverged", marks=DIVERGED)])
+@pytest.mark.parametrize("case", ["complete", "one_write_behind", "earlier_release"])
 def test_only_a_recovery_with_all_stored_writes_is_recorded(node: Cluster, folder: Folder, case: str) -> None:
     back_up(node, folder.name)
     assert node[1].stop() == 0
@@ -171,10 +166,6 @@ def test_only_a_recovery_with_all_stored_writes_is_recorded(node: Cluster, folde
         assert node[1].stop() == 0
         shutil.rmtree(node[1].dir)
         shutil.move("copy", node[1].dir)
-    if case == "diverged":
-        node[1].serve()
-        sql(node, "UPDATE note SET text = random();" * 10)
-        assert node[1].stop() == 0
     # The second recovery has a longer log, but no more of the first cluster's.
     for _ in range(2):
         ok("recover", node[1].dir, "--yes")
@@ -187,6 +178,33 @@ def test_only_a_recovery_with_all_stored_writes_is_recorded(node: Cluster, folde
     assert done.returncode == 0, done.stderr
     is_recorded = any(folder.root.glob("v2/.clusters/*.descends"))
     assert (is_recorded, "--from-cluster" in done.stderr) == (case == "complete", case != "complete")
+
+
+@pytest.mark.parametrize("record", ["of a diverged recovery", "by hand"])
+def test_retention_trusts_no_record_without_proof(node: Cluster, folder: Folder, record: str) -> None:
+    back_up(node, folder.name)
+    old = status(node)["cluster_id"]
+    assert node[1].stop() == 0
+    shutil.copytree(node[1].dir, "copy")
+    node[1].serve()
+    sql(node, "UPDATE note SET text = 'late'")
+    ok("backup", node.list, folder.name)
+    assert node[1].stop() == 0
+    shutil.rmtree(node[1].dir)
+    shutil.move("copy", node[1].dir)
+    if record != "by hand":
+        node[1].serve()
+        sql(node, "UPDATE note SET text = random();" * 10)
+        assert node[1].stop() == 0
+    ok("recover", node[1].dir, "--yes")
+    node[1].serve()
+    sql(node, NOTES)
+    if record == "by hand":
+        folder.write(f"v2/.clusters/{status(node)['cluster_id']}-{old}.descends", b"\n")
+    ok("backup", node.list, folder.name)
+    first = max(folder.root.glob("v2/app.db/*"))
+    wait_until(lambda: ok("backup", node.list, folder.name, "--keep=1s") and not first.exists(), 30, "the retention")
+    assert query_backup(folder, NOTES, "--database=app.db", "--from-cluster", old) == ["late"]
 
 
 def test_restore_from_is_recorded_without_a_backup_of_the_node(node: Cluster, folder: Folder) -> None:

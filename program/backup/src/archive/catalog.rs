@@ -105,12 +105,13 @@ impl<'a> Found<'a> {
     }
 
     /// Whether the state can be restored and has all that a restore to `time` promises.
-    fn covers(self, time: Time) -> bool {
+    pub(crate) fn covers(self, time: Time) -> bool {
         self.is_intact() && time.since(self.confirmed()) <= PRECISION
     }
 }
 
 /// The histories of one database that one cluster and its predecessors have written.
+#[derive(Clone)]
 pub struct Catalog {
     pub database: String,
     pub cluster: ClusterId,
@@ -299,6 +300,11 @@ impl Catalog {
             })
         };
         timed.filter(is_newer).or(numbered)
+    }
+
+    /// Finds the state for a restore to `time`, or else the newest one.
+    pub(crate) fn choose(&self, time: Option<Time>) -> Option<Found<'_>> {
+        time.map_or_else(|| self.newest(), |time| self.find(time))
     }
 
     /// Finds the newest state that covers `time`, or else the one that was seen last before it. That one may be damaged.

@@ -5,7 +5,7 @@ use twox_hash::XxHash3_64;
 
 use super::catalog::{Catalog, databases};
 use super::scope::Scope;
-use crate::ownership::owners::{Newest, Succession};
+use crate::ownership::owners::{Newest, Stored, Succession};
 use crate::store::Store;
 
 pub fn of_catalogs(catalogs: &[Catalog]) -> String {
@@ -29,6 +29,11 @@ pub fn of_catalogs(catalogs: &[Catalog]) -> String {
 pub fn of_store(store: &dyn Store, lineage: &Succession) -> Result<Newest> {
     let all = Catalog::load_each(store, &databases(store)?, lineage, Scope::Newest)?;
     let states = all.iter().filter_map(Catalog::newest);
+    let databases = states.clone().filter(|it| !it.state().is_deletion()).map(|it| Stored {
+        writer: it.history.id.cluster,
+        time: it.state().time,
+        bytes: it.state().step.map_or(0, |step| step.database_bytes()),
+    });
     let own = states.filter(|it| it.history.id.cluster == lineage.cluster);
     let indexes = own.map(|it| match it.state().index {
         0 if !it.state().is_deletion() => u64::MAX,
@@ -37,5 +42,6 @@ pub fn of_store(store: &dyn Store, lineage: &Succession) -> Result<Newest> {
     Ok(Newest {
         hash: of_catalogs(&all),
         index: indexes.max(),
+        databases: databases.collect(),
     })
 }

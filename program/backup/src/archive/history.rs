@@ -36,6 +36,7 @@ impl State {
 }
 
 /// One full copy of a database and the changes after it, as the store lists them.
+#[derive(Clone)]
 pub struct History {
     pub id: HistoryId,
     /// Oldest first. Empty if the history is deleted or being deleted.

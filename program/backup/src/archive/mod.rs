@@ -2,7 +2,6 @@
 
 pub mod catalog;
 pub mod digest;
-pub mod freshness;
 pub mod history;
 pub mod rebuild;
 pub mod scope;

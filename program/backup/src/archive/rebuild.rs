@@ -55,6 +55,13 @@ impl Chain<'_> {
         self.steps.iter().any(|step| step.is_encrypted)
     }
 
+    /// Whether the history is encrypted to other keys. All its files have the same recipients, so the smallest one is asked.
+    pub(crate) fn needs_other_key(&self, identities: &Identities) -> bool {
+        let smallest = self.steps.iter().min_by_key(|step| step.file_bytes);
+        smallest
+            .is_some_and(|step| step.is_encrypted && self.open(step).is_ok_and(|file| identities.lacks_key_of(file)))
+    }
+
     /// Applies the steps to `output`, an empty file.
     pub fn rebuild(&self, identities: &Identities, mut output: Option<&File>, progress: Progress<'_>) -> Result<()> {
         self.replay(identities, &mut output, progress)

@@ -10,8 +10,9 @@ use dqlitepy::{Client, Member, Role};
 use dqlitepy_base::failure::{Failure, Result};
 use serde_json::{Value, json};
 
-use super::follow;
+use super::stuck::Failures;
 use super::task::{RetryLog, Stop, Task};
+use super::{follow, settings};
 use crate::cluster::connection;
 use crate::cluster::databases::listed_in;
 use crate::format::names::ClusterId;
@@ -41,6 +42,7 @@ struct Candidate {
     read: Option<Moment>,
     /// The cluster waits for the store's previous owner, and looks at the store more often meanwhile.
     is_waiting: bool,
+    failures: Failures,
 }
 
 /// Runs the backup whenever no other member does, until `stop`.
@@ -55,6 +57,7 @@ pub fn run(job: &Arc<Job>, address: String, stop: &Stop) {
         changed: Moment::now(),
         read: None,
         is_waiting: false,
+        failures: Failures::default(),
     };
     let mut log = RetryLog::new(format!("the backup to {}", job.target.store.name()));
     loop {
@@ -140,6 +143,7 @@ impl Candidate {
             "cluster": self.cluster.to_string(),
             "index": self.job.metrics.index(),
             "stopping": is_stopping,
+            "settings": settings::describe(&self.job, self.cluster),
         });
         self.job
             .target
@@ -196,6 +200,12 @@ impl Candidate {
             return Ok(());
         }
         self.read_lease(&members)?;
+        let is_active = self.active.as_ref().is_some_and(|task| !task.is_finished());
+        self.failures.note(&self.job.metrics, is_active);
+        // A stuck member lets its lease expire, but continues until another one succeeds, because all may fail alike.
+        if self.failures.is_stuck() {
+            return Ok(());
+        }
         if let Some(holder) = self.holder().map(str::to_owned)
             && self.changed.elapsed() < EXPIRY
         {
@@ -215,7 +225,7 @@ impl Candidate {
             }
         }
         self.write_lease(false)?;
-        if self.active.as_ref().is_some_and(|task| !task.is_finished()) {
+        if is_active {
             return Ok(());
         }
         // A stop does not end this wait, or the writes of a program that runs only briefly would reach no backup.

@@ -26,7 +26,9 @@ use crate::format::names::ClusterId;
 use crate::format::paths::{CATALOG, is_generated};
 use crate::moment::Moment;
 use crate::ownership::claim::{Standing, Verdict};
-use crate::ownership::heartbeat::{Coverage, RENEW_EVERY, last_single_backup, note_stop, write_heartbeat};
+use crate::ownership::heartbeat::{
+    Coverage, RENEW_EVERY, lacks_heartbeat, last_single_backup, note_stop, write_heartbeat,
+};
 use crate::variation::keeps;
 use crate::writing::files_first::FILES;
 use crate::writing::job::Job;
@@ -56,6 +58,8 @@ struct Followed {
     /// The backup has every write that was acknowledged before this moment. It is a copy of `Follower::confirmed`, which cannot
     /// be read while a worker thread runs the follower.
     confirmed: Option<Moment>,
+    /// A copy of `Follower::is_damaged`.
+    is_damaged: bool,
     /// Only the files of `run` have one, because the threads of the other pools wait for them.
     own_pool: Option<Pool>,
 }
@@ -97,6 +101,8 @@ pub struct Supervisor {
     followed: BTreeMap<String, Followed>,
     /// Whether the cluster may write to the store, and when that was last checked.
     verdict: Option<(Verdict, Moment)>,
+    /// The last check of the store has failed.
+    is_store_failing: bool,
     /// The store was searched for databases that were deleted while no backup ran.
     has_searched: bool,
     /// `last_single_backup` as of the last search.
@@ -150,6 +156,7 @@ impl Supervisor {
             pools,
             followed: BTreeMap::new(),
             verdict: None,
+            is_store_failing: false,
             has_searched: false,
             single_backup: None,
             surveyed: None,
@@ -196,7 +203,9 @@ impl Supervisor {
     }
 
     fn note_confirmed(&mut self) {
-        if let Some(confirmed) = self.confirmed() {
+        // An idle database is confirmed by the cluster alone, which says nothing about the store.
+        let is_sound = !self.is_store_failing && !self.followed.values().any(|it| it.is_damaged);
+        if let Some(confirmed) = self.confirmed().filter(|_| is_sound) {
             self.job.metrics.confirm(confirmed);
             if let Some((_, index)) = self.unconfirmed.take_if(|(asked, _)| !confirmed.is_before(*asked)) {
                 self.job.metrics.confirm_index(index);
@@ -277,6 +286,9 @@ impl Supervisor {
                 let follower = followed.follower.insert(result.unwrap_or_else(new));
                 followed.confirmed = follower.confirmed();
             }
+            if let Some(follower) = &followed.follower {
+                followed.is_damaged = follower.is_damaged();
+            }
         }
         self.followed.values().all(|followed| followed.turn.is_idle())
     }
@@ -294,7 +306,7 @@ impl Supervisor {
         // In a mixed cluster the known databases are still followed while go-dqlite leads.
         let survey = survey.ok().filter(|_| has_listed || !self.followed.is_empty())?;
         if let Some(checked) = self.check_store(&survey) {
-            self.store_log.note(&self.job.metrics, checked);
+            self.is_store_failing = self.store_log.note(&self.job.metrics, checked).is_none();
         }
         let (verdict, _) = self.verdict.as_ref().filter(|(verdict, _)| verdict.may_write())?;
         let succession = verdict.succession.clone();
@@ -335,6 +347,9 @@ impl Supervisor {
             let has_other_name = |(old, _): &(Verdict, Moment)| old.succession.cluster != writer;
             if !may_write || self.verdict.as_ref().is_some_and(has_other_name) {
                 self.forget_followers();
+            } else if self.has_searched && lacks_heartbeat(&*job.target.store, writer) {
+                log::warn!("{} has lost files; new full copies follow", job.target.store.name());
+                self.forget_followers();
             }
             self.verdict = Some((verdict, Moment::now()));
             if may_write {
@@ -370,13 +385,14 @@ impl Supervisor {
                 follower: Some(Box::new(Follower::new(Arc::clone(&self.job), database, inherits))),
                 turn: Pending::default(),
                 confirmed: None,
+                is_damaged: false,
                 own_pool: (database == FILES).then(|| Pool::new(1).ok()).flatten(),
             };
             self.followed.insert(database.to_owned(), followed);
         }
     }
 
-    /// Ends all histories, because the cluster has changed or may not write any more.
+    /// Ends all histories, because the cluster has changed or may not write any more, or the store was emptied.
     fn forget_followers(&mut self) {
         let Pools {
             changes,

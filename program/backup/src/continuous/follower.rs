@@ -95,6 +95,11 @@ impl Follower {
         self.confirmed
     }
 
+    /// Whether the history has lost files, and no new one has replaced it yet.
+    pub(super) fn is_damaged(&self) -> bool {
+        self.writer.is_some() && self.upkeep.has_found_damage()
+    }
+
     /// Whether the next read is a full copy.
     pub fn lacks_history(&self) -> bool {
         self.writer.is_none()
@@ -169,7 +174,7 @@ impl Follower {
         let reads = !is_current;
         let unmarked = self.marked.map_or(Duration::MAX, Moment::elapsed);
         let marks = self.writer.as_ref().is_some_and(|writer| {
-            unmarked >= MARK_EVERY && (!writer.has_marked_last_step() || allowance.take_idle_mark(unmarked))
+            unmarked >= MARK_EVERY && (!writer.is_marked(survey) || allowance.take_idle_mark(unmarked))
         });
         Turn {
             reads,

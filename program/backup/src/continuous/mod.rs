@@ -7,5 +7,8 @@ pub mod gate;
 pub mod overview;
 pub mod peers;
 pub mod pool;
+mod process;
+pub mod settings;
+mod stuck;
 pub mod task;
 pub mod upkeep;

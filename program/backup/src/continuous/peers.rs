@@ -5,19 +5,19 @@
 //! Two active peers only waste work, so a process waits only after it has seen another one's lease.
 
 use std::collections::BTreeSet;
-use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
-use std::{fs, process, thread};
+use std::{process, thread};
 
 use dqlitepy_base::failure::Result;
-use rustix::io::Errno;
-use rustix::process::{Pid, test_kill_process};
 use serde_json::{Value, json};
 use twox_hash::XxHash3_64;
 
 use super::election::{LOOK_EVERY, SETTLE};
 use super::follow;
+use super::process::{is_other_process, this_host};
+use super::settings::Announcement;
+use super::stuck::Failures;
 use super::task::{RetryLog, Stop, Task};
 use crate::clock::Time;
 use crate::cluster::source::Survey;
@@ -31,13 +31,14 @@ use crate::writing::job::Job;
 const EXPIRY_AT_STOP: Duration = RENEW_EVERY.saturating_add(LOOK_EVERY);
 
 /// Runs the backup whenever no peer does, until `stop`. Sets `job.covered` if a peer stores the last changes.
-pub fn run(job: &Arc<Job>, recipients: &[String], stop: &Stop) {
-    let mut peer = Peer::new(job, recipients, this_host());
+pub fn run(job: &Arc<Job>, stop: &Stop) {
+    let mut peer = Peer::new(job, this_host());
     let mut log = RetryLog::new(format!("the backup to {}", job.target.store.name()));
     let mut active: Option<Task> = None;
+    let mut announcement = Announcement::new(job);
     while !active.as_ref().is_some_and(Task::is_finished) {
-        if peer.is_due() {
-            log.note(&job.metrics, peer.decide(&|| thread::sleep(SETTLE)));
+        if peer.is_due() && log.note(&job.metrics, peer.decide(&|| thread::sleep(SETTLE))).is_some() {
+            announcement.renew(peer.cluster);
         }
         if peer.is_waiting {
             active = None;
@@ -60,15 +61,7 @@ pub fn run(job: &Arc<Job>, recipients: &[String], stop: &Stop) {
         follow::run(job, stop);
     }
     peer.release();
-}
-
-/// Returns a number that processes share if they see each other's process ids.
-fn this_host() -> u64 {
-    let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id");
-    match (boot, fs::read_link("/proc/self/ns/pid")) {
-        (Ok(boot), Ok(namespace)) => XxHash3_64::oneshot(format!("{boot}{}", namespace.display()).as_bytes()),
-        _ => RandomState::new().hash_one(0),
-    }
+    announcement.withdraw();
 }
 
 /// This process's part in the election.
@@ -85,19 +78,16 @@ pub(crate) struct Peer {
     read: Option<Moment>,
     /// When this process last began to write it.
     renewed: Option<Moment>,
-    /// The count of failures at the last decision.
-    failures: u64,
-    /// The first and the last decision that found new failures, since this process's backup has fallen behind.
-    failing: Option<(Moment, Moment)>,
+    failures: Failures,
     is_stopping: bool,
     /// This process must not run the backup.
     pub(crate) is_waiting: bool,
 }
 
 impl Peer {
-    pub(crate) fn new(job: &Arc<Job>, recipients: &[String], host: u64) -> Self {
+    pub(crate) fn new(job: &Arc<Job>, host: u64) -> Self {
         let databases = BTreeSet::from_iter(&job.databases);
-        let recipients = BTreeSet::from_iter(recipients.iter().map(|key| key.trim()));
+        let recipients = &job.target.recipients.texts;
         Self {
             job: Arc::clone(job),
             host,
@@ -107,8 +97,7 @@ impl Peer {
             changed: Moment::now(),
             read: None,
             renewed: None,
-            failures: 0,
-            failing: None,
+            failures: Failures::default(),
             is_stopping: false,
             is_waiting: true,
         }
@@ -128,7 +117,7 @@ impl Peer {
             self.is_waiting &= had_role;
             return Err(failure);
         }
-        self.note_failures();
+        self.failures.note(&self.job.metrics, !self.is_waiting);
         let mut result = Ok(());
         if !self.has_living_peer() {
             self.renewed = Some(Moment::now());
@@ -139,7 +128,7 @@ impl Peer {
             }
         }
         // A stuck process continues until a peer succeeds. If all fail, each change of the holder would begin new full copies.
-        let is_waiting = self.has_living_peer() && !self.is_stuck();
+        let is_waiting = self.has_living_peer() && !self.failures.is_stuck();
         let store = self.job.target.store.name();
         match (had_role && self.is_waiting, is_waiting) {
             (false, true) => log::info!("another process runs this backup to {store}; this one waits to take over"),
@@ -148,23 +137,6 @@ impl Peer {
         }
         self.is_waiting = is_waiting;
         result
-    }
-
-    fn note_failures(&mut self) {
-        let (now, failures) = (Moment::now(), self.job.metrics.failures());
-        if self.is_waiting || self.job.metrics.age() < EXPIRY {
-            self.failing = None;
-        } else if failures != self.failures {
-            self.failing.get_or_insert((now, now)).1 = now;
-        }
-        self.failures = failures;
-    }
-
-    /// Whether its backup keeps failing although the cluster and the store answer. A long copy or an outage does not count.
-    fn is_stuck(&self) -> bool {
-        self.failing
-            .is_some_and(|(first, last)| last.since(first) >= 2 * RENEW_EVERY)
-            && keeps("stuck_peer")
     }
 
     /// Waits until a peer has stored the present state or is going to, and returns true. Returns false once this process has
@@ -218,11 +190,6 @@ impl Peer {
         let Some(pid) = self.lease["pid"].as_i64().and_then(|pid| i32::try_from(pid).ok()) else {
             return false;
         };
-        // So a process that was killed and restarted does not wait for its former self.
-        let is_other_process = || {
-            let other = Pid::from_raw(pid.max(0)).filter(|pid| *pid != rustix::process::getpid());
-            other.is_some_and(|pid| test_kill_process(pid) != Err(Errno::SRCH))
-        };
         let (expiry, fault) = match self.is_stopping {
             true => (EXPIRY_AT_STOP, "failed"),
             false => (EXPIRY, "stuck"),
@@ -230,7 +197,7 @@ impl Peer {
         self.lease["stopped"] != true
             && self.lease[fault] != true
             && (self.changed.elapsed() < expiry || !keeps("dead_peer"))
-            && (self.lease["host"] != self.host || is_other_process())
+            && (self.lease["host"] != self.host || is_other_process(pid))
             && keeps("living_peer")
     }
 
@@ -244,7 +211,7 @@ impl Peer {
             "index": metrics.index(),
             "conflict": metrics.has_conflict(),
             "failed": metrics.has_failed(),
-            "stuck": self.is_stuck(),
+            "stuck": self.failures.is_stuck(),
             "stopped": has_stopped,
         });
         self.job.target.store.write(&self.path(), lease.to_string().as_bytes())

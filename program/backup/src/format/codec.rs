@@ -1,5 +1,6 @@
 //! The content of a stored file: an LZ4 frame, optionally encrypted with age, and a hash of the result.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::hash::Hasher;
 use std::io::{self, BufReader, BufWriter, Read, Write};
@@ -16,22 +17,30 @@ use super::names::{HistoryId, Step};
 use crate::store::{Store, Upload};
 
 /// The public keys that files are encrypted to; none for no encryption.
-pub struct Recipients(Vec<Box<dyn Recipient + Send + Sync>>);
+pub struct Recipients {
+    keys: Vec<Box<dyn Recipient + Send + Sync>>,
+    /// The keys as the user has given them.
+    pub(crate) texts: BTreeSet<String>,
+}
 
 impl Recipients {
     pub fn parse(keys: &[String]) -> Result<Self> {
         // The message does not repeat the text, which may be a secret key.
         let wrong = "a recipient is not a public key of age. What to do: use the one that `age-keygen -y` prints";
+        let texts = keys.iter().map(|key| key.trim().to_owned()).collect();
         let keys: Option<Vec<_>> = keys.iter().map(|key| parse_recipient(key.trim())).collect();
-        let recipients = Self(keys.ok_or_else(|| Failure::new(wrong))?);
+        let recipients = Self {
+            keys: keys.ok_or_else(|| Failure::new(wrong))?,
+            texts,
+        };
         // age refuses some combinations, such as post-quantum keys together with others.
         recipients.encryptor()?;
         Ok(recipients)
     }
 
     fn encryptor(&self) -> Result<Option<Encryptor>> {
-        let keys = self.0.iter().map(|key| &**key as &dyn Recipient);
-        let encryptor = (!self.0.is_empty())
+        let keys = self.keys.iter().map(|key| &**key as &dyn Recipient);
+        let encryptor = (!self.keys.is_empty())
             .then(|| Encryptor::with_recipients(keys))
             .transpose();
         encryptor.map_err(|error| Failure::new(format!("cannot encrypt to these recipients: {error}")))
@@ -47,6 +56,7 @@ fn parse_recipient(key: &str) -> Option<Box<dyn Recipient + Send + Sync>> {
 }
 
 /// The secret keys that files are decrypted with.
+#[derive(Default)]
 pub struct Identities(Vec<Box<dyn Identity + Send + Sync>>);
 
 impl Identities {
@@ -75,6 +85,15 @@ impl Identities {
 
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    /// Whether the header of an encrypted file names only other keys. Any other fault is left to `StoredFile::decode`.
+    pub(crate) fn lacks_key_of(&self, file: impl Read) -> bool {
+        let keys = self.0.iter().map(|key| &**key as &dyn Identity);
+        matches!(
+            Decryptor::new(file).and_then(|file| file.decrypt(keys)),
+            Err(DecryptError::NoMatchingKeys)
+        )
     }
 }
 

@@ -71,7 +71,7 @@ impl Note {
 }
 
 /// All notes of one database.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Notes {
     pub ends: BTreeMap<HistoryId, End>,
     pub kept: Vec<HistoryId>,

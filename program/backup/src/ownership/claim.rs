@@ -9,9 +9,10 @@ use std::time::Duration;
 use dqlitepy_base::failure::Result;
 use serde_json::{Value, json};
 
-use super::descent;
+use super::descent::CHANGED;
 use super::heartbeat::{EXPIRY, LEASE, RENEW_EVERY, heartbeat_path, read_json};
-use super::owners::{CHANGED, Digest, Event, Owners, Succession};
+use super::owners::{Digest, Event, Owners, Succession};
+use super::roster;
 use crate::cluster::source::Source;
 use crate::format::names::ClusterId;
 use crate::moment::Moment;
@@ -43,8 +44,10 @@ pub struct Verdict {
     owner: ClusterId,
     /// The histories that the cluster continues if it writes.
     pub succession: Succession,
-    /// Is set once, when the cluster claims the store without having the previous owner's data.
+    /// Is set once, when the cluster claims the store without having an earlier owner's data.
     pub warning: Option<String>,
+    /// The cluster owns the store, which has data of an earlier one that it may lack.
+    pub has_left_data: bool,
 }
 
 impl Verdict {
@@ -98,6 +101,8 @@ pub struct Claimant {
     /// previous owner was alive, and may have writes that this cluster lacks.
     pub restored_at: Option<Value>,
     cache: Option<Cache>,
+    /// The earlier owners without an heir, and the warning about them, which takes many listings.
+    left: (Vec<ClusterId>, Option<String>),
 }
 
 /// The last verdict. A listing costs twelve times as much as reading a file.
@@ -180,11 +185,17 @@ impl Claimant {
         } else {
             self.try_to_claim(store, source, &mut owners, cluster, digest)?
         };
-        let unrelated = owners
-            .unrelated_predecessor(writer)
-            .filter(|_| !was_writer && standing == Standing::Owner);
+        let left = match standing {
+            Standing::Owner => owners.without_heir(writer),
+            _ => Vec::new(),
+        };
+        if left != self.left.0 {
+            let warning = roster::not_carried_over(store, &owners, writer, &left, digest);
+            self.left = (left, warning);
+        }
         Ok(Verdict {
-            warning: unrelated.map(|previous| descent::warning(store, writer, previous)),
+            warning: self.left.1.clone().filter(|_| !was_writer),
+            has_left_data: self.left.1.is_some(),
             standing,
             cluster,
             owner: owners.current(),

@@ -13,6 +13,14 @@ use crate::store::Store;
 /// No database has this folder, because a leading dot in a database's name is escaped.
 pub const FOLDER: &str = "v2/.clusters";
 
+/// Holds the name of the latest record in `FOLDER`, so that a running backup need not list that to notice it.
+pub(super) const CHANGED: &str = "notes/owners.json";
+
+/// Tells running backups of a new record. After a failure they notice it at their next listing.
+pub(super) fn announce(store: &dyn Store, name: &str) {
+    let _ = store.write(CHANGED, format!("\"{name}\"").as_bytes());
+}
+
 /// One cluster began with the data of another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Descent {
@@ -44,9 +52,12 @@ impl Descent {
         format!("{FOLDER}/{}", self.name())
     }
 
-    /// `digest` describes the source's backups at the time of a restore. A record with an empty one is never outdated.
+    /// `digest` describes the source's backups at the time of a restore. A record with an empty one is never outdated,
+    /// and lets retention delete nothing.
     pub fn record(self, store: &dyn Store, digest: &str) -> Result<()> {
-        store.write(&self.path(), digest.as_bytes())
+        store
+            .write(&self.path(), digest.as_bytes())
+            .inspect(|()| announce(store, &self.name()))
     }
 
     /// Returns None if the record is gone.
@@ -76,17 +87,6 @@ pub fn ancestors(descents: &[Descent], cluster: ClusterId) -> Vec<ClusterId> {
         next += 1;
     }
     found
-}
-
-/// Tells the operator that `cluster` may lack the data of the store's previous owner, and how to get it.
-pub fn warning(store: &dyn Store, cluster: ClusterId, previous: ClusterId) -> String {
-    let store = store.name();
-    format!(
-        "the cluster {cluster} follows the cluster {previous} in {store}, which has no record that it got that one's last \
-         data by a restore or a recovery. A restore prefers the newer cluster's databases; the last backups of the older one \
-         stay. What to do, only if the old data is missing, because this discards the newer cluster's writes: \
-         `dqlitepy restore CLUSTER {store} --from-cluster {previous}`"
-    )
 }
 
 /// Tells the operator that the cluster lacks a database whose backup names no cluster.

@@ -53,7 +53,7 @@ pub fn write_heartbeat(store: &dyn Store, cluster: ClusterId, leader: &str, cove
         store,
         &heartbeat_path(cluster),
         leader,
-        json!({"stopped": false, "since": since, "until": until}),
+        json!({"stopped": false, "since": since, "until": until, "versions": true}),
     )
 }
 
@@ -65,7 +65,7 @@ pub fn note_stop(store: &dyn Store, cluster: ClusterId, leader: &str, is_final: 
         store,
         &heartbeat_path(cluster),
         leader,
-        json!({"stopped": true, "final": is_final}),
+        json!({"stopped": true, "final": is_final, "versions": true}),
     );
 }
 
@@ -89,16 +89,32 @@ pub fn last_sign(store: &dyn Store, cluster: ClusterId) -> Option<(Time, String)
     read_sign(store, &heartbeat_path(cluster)).max(read_sign(store, &single_backup_path(cluster)))
 }
 
-/// Returns when a backup of the cluster last ran, and whether that was a continuous one.
-pub fn last_backup(store: &dyn Store, cluster: ClusterId) -> Result<Option<(Time, bool)>> {
+/// What the last backup of a cluster has left.
+pub struct Sign {
+    pub time: Time,
+    pub is_continuous: bool,
+    /// A step or a mark follows each new version of a database within seconds, even if no page has changed. Since 0.9.0.
+    pub records_versions: bool,
+}
+
+/// Whether the store has answered that it lacks the cluster's heartbeat.
+pub fn lacks_heartbeat(store: &dyn Store, cluster: ClusterId) -> bool {
+    matches!(read_json(store, &heartbeat_path(cluster)), Ok(None))
+}
+
+pub fn last_backup(store: &dyn Store, cluster: ClusterId) -> Result<Option<Sign>> {
     let mut signs = Vec::new();
     for (path, is_continuous) in [(heartbeat_path(cluster), true), (single_backup_path(cluster), false)] {
-        let renewed = read_json(store, &path)?.and_then(|sign| sign["renewed"].as_u64());
-        signs.extend(renewed.map(|time| (Time(time), is_continuous)));
+        let content = read_json(store, &path)?.unwrap_or_default();
+        signs.extend(content["renewed"].as_u64().map(|time| Sign {
+            time: Time(time),
+            is_continuous,
+            records_versions: content["versions"] == true,
+        }));
     }
     // A time in the future must not hide the other one.
     let now = Moment::now().wall;
-    Ok(signs.into_iter().min_by_key(|(time, _)| time.0.abs_diff(now.0)))
+    Ok(signs.into_iter().min_by_key(|sign| sign.time.0.abs_diff(now.0)))
 }
 
 /// Returns the time of a cluster's last heartbeat; None if its backup has stopped in order.

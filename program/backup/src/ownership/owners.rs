@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 
 use dqlitepy_base::failure::Result;
 
-use super::descent::FOLDER;
-use super::descent::{self, Descent};
+use super::descent::{self, Descent, FOLDER};
+use crate::clock::Time;
 use crate::cluster::source::Source;
 use crate::format::names::ClusterId;
 use crate::store::Store;
@@ -19,13 +19,21 @@ pub struct Newest {
     pub hash: String,
     /// The last entry of the raft log that the lineage's newest cluster has stored, or `u64::MAX` if a leader has not told it.
     pub index: Option<u64>,
+    pub databases: Vec<Stored>,
 }
+
+/// The newest state of a database that is not deleted.
+pub struct Stored {
+    pub writer: ClusterId,
+    pub time: Time,
+    pub bytes: u64,
+}
+
+/// The length of `Newest::hash`.
+const HASH_BYTES: u64 = 16;
 
 /// Describes the newest backups of a lineage. Reading them is the job of the layer above.
 pub type Digest = fn(&dyn Store, &Succession) -> Result<Newest>;
-
-/// Holds the name of the latest record, so that a running backup need not list the folder to notice it.
-pub(super) const CHANGED: &str = "notes/owners.json";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Event {
@@ -79,8 +87,8 @@ pub struct Succession {
     has_first_owner: bool,
     /// The newest cluster and those from whose last state it descends.
     ancestors: Vec<ClusterId>,
-    /// The predecessors whose data no later member has got, the newest first. `UNKNOWN` stands for the writer of
-    /// the histories that name no cluster, such as those of 0.2.
+    /// The predecessors whose data no later member is proven to have got, the newest first. `UNKNOWN` stands for the
+    /// writer of the histories that name no cluster, such as those of 0.2.
     pub abandoned: Vec<ClusterId>,
 }
 
@@ -116,6 +124,11 @@ pub struct Owners {
     /// Oldest first.
     records: Vec<Record>,
     descents: Vec<Descent>,
+    /// Those of `descents` that a restore has recorded, with its digest. The others come from an operator or from a recovery,
+    /// whose log may have diverged. They end the warnings, but allow no deletion.
+    proven: Vec<Descent>,
+    /// The clusters of which the operator wants no warning. A record of descent would also change what a restore reads.
+    dismissed: Vec<ClusterId>,
 }
 
 impl Owners {
@@ -124,7 +137,17 @@ impl Owners {
         let mut records: Vec<Record> = files.iter().filter_map(|(name, _)| Record::parse(name)).collect();
         records.sort();
         let descents = files.iter().filter_map(|(name, _)| Descent::parse(name)).collect();
-        Ok(Self { records, descents })
+        let with_digest = files.iter().filter(|(_, bytes)| *bytes == HASH_BYTES);
+        let proven = with_digest.filter_map(|(name, _)| Descent::parse(name)).collect();
+        let dismissed = files
+            .iter()
+            .filter_map(|(name, _)| ClusterId::parse(name.strip_suffix(".dismissed")?).ok());
+        Ok(Self {
+            records,
+            descents,
+            proven,
+            dismissed: dismissed.collect(),
+        })
     }
 
     /// Adds a record to the store.
@@ -135,8 +158,7 @@ impl Owners {
             event,
         };
         store.write(&format!("{FOLDER}/{}", record.name()), &[])?;
-        // Without it, the others notice the record at their next listing.
-        let _ = store.write(CHANGED, format!("\"{}\"", record.name()).as_bytes());
+        descent::announce(store, &record.name());
         self.records.push(record);
         Ok(())
     }
@@ -154,6 +176,7 @@ impl Owners {
                 None => {}
             }
             self.descents.retain(|it| *it != descent);
+            self.proven.retain(|it| *it != descent);
         }
         Ok(())
     }
@@ -177,8 +200,10 @@ impl Owners {
                 source,
                 is_rewound: false,
             };
-            descent.record(store, "")?;
-            self.descents.push(descent);
+            if !self.descents.contains(&descent) {
+                descent.record(store, "")?;
+                self.descents.push(descent);
+            }
         }
         Ok(())
     }
@@ -218,6 +243,19 @@ impl Owners {
     pub fn unrelated_predecessor(&self, cluster: ClusterId) -> Option<ClusterId> {
         let has_source = self.descents.iter().any(|descent| descent.cluster == cluster);
         self.succession(cluster).members.get(1).copied().filter(|_| !has_source)
+    }
+
+    /// Returns the owners before and after `cluster` from which no other one has got its data, the newest first. Dismissed
+    /// ones are left out.
+    pub fn without_heir(&self, cluster: ClusterId) -> Vec<ClusterId> {
+        let mut members = self.succession(self.current()).members;
+        if !members.contains(&cluster) {
+            members = self.succession(cluster).members;
+        }
+        let descents = self.descents.iter().filter(|it| members.contains(&it.cluster));
+        let sources: BTreeSet<ClusterId> = descents.map(|it| it.source).collect();
+        members.retain(|member| *member != cluster && !sources.contains(member) && !self.dismissed.contains(member));
+        members
     }
 
     /// The records that made a cluster the owner.
@@ -287,7 +325,7 @@ impl Owners {
             generation = first_claim(*previous).unwrap_or(1);
         }
         let is_abandoned = |old: &&ClusterId| {
-            !(self.descents.iter()).any(|descent| descent.source == **old && members.contains(&descent.cluster))
+            !(self.proven.iter()).any(|descent| descent.source == **old && members.contains(&descent.cluster))
         };
         let has_first_owner = generation <= 1;
         let unnamed = (has_first_owner && cluster != ClusterId::UNKNOWN).then_some(&ClusterId::UNKNOWN);

@@ -3,8 +3,9 @@
 use dqlitepy_base::failure::{Failure, Result};
 use serde_json::{Value, json};
 
+use super::descent::FOLDER;
 use super::heartbeat::last_sign;
-use super::owners::{Owners, Succession};
+use super::owners::{Digest, Owners, Succession};
 use crate::clock::Time;
 use crate::format::names::ClusterId;
 use crate::store::Store;
@@ -53,6 +54,38 @@ pub fn entries(store: &dyn Store, owners: &Owners) -> Vec<Entry> {
         sign: last_sign(store, id),
     };
     owners.all().into_iter().map(entry).collect()
+}
+
+/// Tells the operator how to get the data of the clusters `left`, which `cluster` may lack. Returns None if they have stored none.
+pub fn not_carried_over(
+    store: &dyn Store,
+    owners: &Owners,
+    cluster: ClusterId,
+    left: &[ClusterId],
+    digest: Digest,
+) -> Option<String> {
+    let describe = |id: &ClusterId| {
+        // The failure must neither prevent a restore of another cluster, nor hide this one.
+        let Ok(mut stored) = digest(store, &owners.lineage(*id)).map(|it| it.databases) else {
+            return Some(format!("--from-cluster {id} (cannot be listed)"));
+        };
+        if owners.unrelated_predecessor(*id).is_some() {
+            stored.retain(|it| it.writer == *id);
+        }
+        let time = stored.iter().map(|it| it.time).max()?;
+        let size = indicatif::BinaryBytes(stored.iter().map(|it| it.bytes).sum());
+        Some(format!("--from-cluster {id} (as of {time}, {size})"))
+    };
+    let (options, store) = (Vec::from_iter(left.iter().filter_map(describe)), store.name());
+    (!options.is_empty()).then(|| {
+        format!(
+            "{store} has data of other clusters, and no record that the cluster {cluster} got it by a restore or a recovery. \
+             Their last backups stay. What to do, only if data is missing, because this discards the present writes: \
+             `dqlitepy restore CLUSTER {store}` with {}. To end this warning for an earlier cluster that you do not need, create the \
+             empty file {FOLDER}/ID.dismissed in the store",
+            options.join(" or ")
+        )
+    })
 }
 
 /// Returns the succession that a restore reads: that of the cluster that the user has chosen, or else the owner's.

@@ -12,6 +12,7 @@ use crate::archive::catalog::{Catalog, PRECISION};
 use crate::archive::history::{History, State};
 use crate::archive::scope::Scope;
 use crate::clock::Time;
+use crate::format::codec::Identities;
 use crate::format::names::ClusterId;
 use crate::ownership::owners::Owners;
 use crate::ownership::roster;
@@ -28,7 +29,13 @@ fn databases(plan: &Plan) -> impl Iterator<Item = &Choice> {
 }
 
 /// Chooses the first state of the files that is no older than the plan's databases.
-pub(super) fn align(plan: &mut Plan, store: &dyn Store, time: Option<Time>, cluster: Option<ClusterId>) -> Result<()> {
+pub(super) fn align(
+    plan: &mut Plan,
+    store: &dyn Store,
+    keys: &Identities,
+    time: Option<Time>,
+    cluster: Option<ClusterId>,
+) -> Result<()> {
     let Some(latest) = databases(plan).map(|choice| choice.state.time).max() else {
         return Ok(());
     };
@@ -61,7 +68,10 @@ pub(super) fn align(plan: &mut Plan, store: &dyn Store, time: Option<Time>, clus
             return Ok(());
         }
     }
-    if let Some(files) = Plan::of(store, &[FILES.to_owned()], &[], later, cluster)?.choices.pop() {
+    if let Some(files) = Plan::of(store, keys, &[FILES.to_owned()], &[], later, cluster)?
+        .choices
+        .pop()
+    {
         plan.choices.retain(|choice| choice.database != FILES);
         plan.omitted.retain(|it| it.database != FILES);
         plan.choices.push(files);

@@ -28,7 +28,7 @@ pub fn read(
     time: Option<Time>,
     cluster: Option<ClusterId>,
 ) -> Result<Option<(Choice, Paths)>> {
-    let choice = Plan::of(store, &[CATALOG.to_owned()], &[], time, cluster)?
+    let choice = Plan::of(store, keys, &[CATALOG.to_owned()], &[], time, cluster)?
         .choices
         .pop();
     let Some(choice) = choice.filter(|choice| !(choice.is_encrypted() && keys.is_empty())) else {
@@ -72,7 +72,7 @@ fn read_ahead(
         // A database that replaces another one may still have been filled under another path. It counts only at the very
         // time of a stored state, which the user has taken from a list.
         let fits = |choice: &Choice| !known.live.contains_key(path) || choice.state.time == time;
-        let plan = Plan::of(store, slice::from_ref(name), &[], Some(time), cluster);
+        let plan = Plan::of(store, keys, slice::from_ref(name), &[], Some(time), cluster);
         if plan.is_ok_and(|plan| plan.choices.iter().any(fits)) {
             let (_, paths) = found.get_or_insert_with(|| (catalog.clone(), Paths::default()));
             paths.live.insert(path.clone(), name.clone());
@@ -108,7 +108,7 @@ pub fn plan(
         .transpose()?
         .flatten()
     else {
-        return Plan::new(store, named, time, cluster);
+        return Plan::new(store, keys, named, time, cluster);
     };
     let (mut names, mut wanted): (Vec<String>, Vec<String>) =
         named.iter().cloned().partition(|name| stored.contains(name));
@@ -146,22 +146,9 @@ pub fn plan(
     names.dedup();
     // A single database is of one moment anyway, so it gets its newest state.
     let completes_cycle = catalog.completes_cycle.filter(|_| named.len() != 1);
-    let anchor = (completes_cycle == Some(true)).then_some(Anchor {
-        cluster: catalog.history.cluster,
-        state: catalog.state,
-        paths: &paths,
-    });
-    let mut plan = Plan::anchored(store, &names, &required, time, cluster, anchor)?;
-    plan.complete_until = completes_cycle.map(|completes| match completes {
-        true => catalog.state.confirmed,
-        // In a backup that lags, a database without new states need not be idle.
-        false => Time::default(),
-    });
-    if completes_cycle == Some(false) {
-        let warning =
-            "the databases and files may be of different moments, because the backup has stored each on its own then";
-        plan.losses.push(warning.to_owned());
-    }
+    let mut plan = at_catalog(&catalog, &paths, completes_cycle, |anchor| {
+        Plan::anchored(store, keys, &names, &required, time, cluster, anchor)
+    })?;
     for choice in &mut plan.choices {
         let name = &choice.database;
         if name == CATALOG {
@@ -179,7 +166,7 @@ pub fn plan(
         }
         let state_of = |name: &String, time| {
             Ok::<_, Failure>(
-                Plan::of(store, slice::from_ref(name), &[], time, cluster)?
+                Plan::of(store, keys, slice::from_ref(name), &[], time, cluster)?
                     .choices
                     .pop(),
             )
@@ -215,7 +202,7 @@ pub fn plan(
         }
     }
     if !plan.is_one_moment && names.iter().any(|name| name == FILES) {
-        files::align(&mut plan, store, time, cluster)?;
+        files::align(&mut plan, store, keys, time, cluster)?;
     }
     // Only a later catalog has the paths of later databases. It serves messages, so its damage does not matter.
     let newest = (time.is_some() && !plan.omitted.is_empty()).then(|| read(store, keys, None, cluster));
@@ -228,6 +215,47 @@ pub fn plan(
         omission.reason = omission.reason.replacen(name, &label(name, &paths, &newest), 1);
     }
     plan.paths = Some(paths);
+    plan.with_warning(store)
+}
+
+/// Plans a restore of all newest states like `plan`, but fetches no pages. So it needs no key, and knows no paths.
+pub(super) fn outline(store: &dyn Store) -> Result<Plan> {
+    let keys = &Identities::default();
+    let Some(catalog) = Plan::of(store, keys, &[CATALOG.to_owned()], &[], None, None)?
+        .choices
+        .pop()
+    else {
+        return Plan::new(store, keys, &[], None, None);
+    };
+    let plan = at_catalog(&catalog, &Paths::default(), catalog.completes_cycle, |anchor| {
+        Plan::anchored(store, keys, &databases(store)?, &[], None, None, anchor)
+    });
+    plan?.with_warning(store)
+}
+
+/// Makes a plan for the moment of the catalog's state, if that has completed a cycle.
+fn at_catalog(
+    catalog: &Choice,
+    paths: &Paths,
+    completes_cycle: Option<bool>,
+    plan: impl FnOnce(Option<Anchor<'_>>) -> Result<Plan>,
+) -> Result<Plan> {
+    let anchor = (completes_cycle == Some(true)).then_some(Anchor {
+        cluster: catalog.history.cluster,
+        state: catalog.state,
+        paths,
+    });
+    let mut plan = plan(anchor)?;
+    plan.complete_until = completes_cycle.map(|completes| match completes {
+        true => catalog.state.confirmed,
+        // In a backup that lags, a database without new states need not be idle.
+        false => Time::default(),
+    });
+    if completes_cycle == Some(false) {
+        let warning =
+            "the databases and files may be of different moments, because the backup has stored each on its own then";
+        plan.losses.push(warning.to_owned());
+    }
     Ok(plan)
 }
 

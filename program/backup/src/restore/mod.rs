@@ -3,6 +3,8 @@
 pub mod files;
 pub mod folder;
 pub mod founding;
+pub mod freshness;
 mod one_index;
 pub mod plan;
+mod readable;
 pub mod successor;

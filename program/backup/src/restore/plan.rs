@@ -6,6 +6,7 @@ use dqlitepy_base::failure::{Failure, Result};
 use serde_json::{Value, json};
 
 use super::one_index::Anchor;
+use super::readable;
 use crate::archive::catalog::{Catalog, Found, PRECISION, databases};
 use crate::archive::digest;
 use crate::archive::history::{History, State};
@@ -16,7 +17,7 @@ use crate::format::codec::Identities;
 use crate::format::names::{ClusterId, HistoryId, Step};
 use crate::format::paths::Paths;
 use crate::moment::Moment;
-use crate::ownership::descent::{self, Descent};
+use crate::ownership::descent::Descent;
 use crate::ownership::heartbeat::{RENEW_EVERY, last_heartbeat};
 use crate::ownership::owners::Owners;
 use crate::ownership::roster;
@@ -42,7 +43,7 @@ pub struct Choice {
     /// Some if the backup did not see the database at the wanted time. The inner value is when it saw it next, if ever.
     gap: Option<Option<Time>>,
     /// The backup's times contradict the order of its states, so they do not tell what this state contains.
-    has_wrong_clock: bool,
+    pub(super) has_wrong_clock: bool,
     /// This is the newest state of a backup that runs and keeps up.
     is_followed: bool,
     /// Whether this state of the folder's catalog completes a cycle. None if no backup in the store has made cycles.
@@ -59,10 +60,10 @@ pub struct Plan {
     /// The cluster whose backups are read.
     pub cluster: ClusterId,
     /// The cluster whose data the plan brings: `cluster`, or its predecessor if it began empty and adds nothing.
-    source: ClusterId,
+    pub(super) source: ClusterId,
     /// The digest of the newest states that the plan has seen; None for a restore to a time.
     digest: Option<String>,
-    /// Is set if the user has not chosen a cluster, and the source may lack the data of the store's previous owner.
+    /// Lists the other clusters of the store whose data the source may lack.
     pub warning: Option<String>,
     /// Further warnings: about writes that the cluster had lost, and paths whose database the store lacks.
     pub losses: Vec<String>,
@@ -119,26 +120,43 @@ impl Plan {
 
     /// Plans to restore the named databases, or all, to `time` or to their newest state. `cluster` chooses between
     /// clusters that have written to the same store. A store without backups gives an empty plan.
-    pub fn new(store: &dyn Store, named: &[String], time: Option<Time>, cluster: Option<ClusterId>) -> Result<Self> {
+    pub fn new(
+        store: &dyn Store,
+        keys: &Identities,
+        named: &[String],
+        time: Option<Time>,
+        cluster: Option<ClusterId>,
+    ) -> Result<Self> {
         let mut wanted = databases(store)?;
         wanted.retain(|name| named.is_empty() || named.contains(name));
-        Self::of(store, &wanted, named, time, cluster)
+        Self::of(store, keys, &wanted, named, time, cluster)?.with_warning(store)
+    }
+
+    /// Sets `warning`. That can take many listings, so the partial plans within a restore do without it.
+    pub(super) fn with_warning(mut self, store: &dyn Store) -> Result<Self> {
+        let owners = Owners::load(store)?;
+        let mut left = owners.without_heir(self.cluster);
+        left.retain(|cluster| *cluster != self.source);
+        self.warning = roster::not_carried_over(store, &owners, self.source, &left, digest::of_store);
+        Ok(self)
     }
 
     /// Plans to restore what the store has of `wanted`, and fails if it lacks one of `named`.
     pub(super) fn of(
         store: &dyn Store,
+        keys: &Identities,
         wanted: &[String],
         named: &[String],
         time: Option<Time>,
         cluster: Option<ClusterId>,
     ) -> Result<Self> {
-        Self::anchored(store, wanted, named, time, cluster, None)
+        Self::anchored(store, keys, wanted, named, time, cluster, None)
     }
 
     /// Like `of`, but prefers the states at the index of `anchor`.
     pub(super) fn anchored(
         store: &dyn Store,
+        keys: &Identities,
         wanted: &[String],
         named: &[String],
         time: Option<Time>,
@@ -171,10 +189,8 @@ impl Plan {
         }
         Catalog::require(store, named, &catalogs)?;
         plan.digest = time.is_none().then(|| digest::of_catalogs(&catalogs));
-        let mut states: Vec<_> = catalogs
-            .iter()
-            .map(|it| (it, time.map_or_else(|| it.newest(), |time| it.find(time))))
-            .collect();
+        let catalogs = readable::narrow(store, keys, &succession, time, catalogs)?;
+        let mut states: Vec<_> = catalogs.iter().map(|it| (it, it.choose(time))).collect();
         if let Some((is_aligned, warning)) = anchor.map(|anchor| anchor.align(&succession, &mut states)) {
             plan.is_one_moment = is_aligned;
             plan.losses.extend(warning);
@@ -185,9 +201,6 @@ impl Plan {
             .collect();
         while let Some(previous) = owners.unrelated_predecessor(plan.source) {
             if writers.contains(&plan.source) || !keeps("empty_owner") {
-                plan.warning = cluster
-                    .is_none()
-                    .then(|| descent::warning(store, plan.source, previous));
                 break;
             }
             plan.source = previous;

@@ -1,6 +1,7 @@
 //! Drives writers, backups, retention, restarts, wrong clocks, a second cluster and a faulty store at random, and compares
 //! restores with what really happened. DQLITEPY_BACKUP_SEED sets the first seed, and DQLITEPY_BACKUP_SEEDS their number.
 
+mod losses;
 mod peers;
 
 use std::collections::BTreeMap;
@@ -14,7 +15,6 @@ use dqlitepy_random::Random;
 
 use super::simulation::{Address, Cluster, Database, Stored, World, for_each_seed, pools, work};
 use crate::archive::catalog;
-use crate::archive::freshness;
 use crate::archive::verify;
 use crate::clock::Time;
 use crate::continuous::follow::Supervisor;
@@ -24,6 +24,7 @@ use crate::format::names::{ClusterId, PAGE};
 use crate::moment::SIMULATED;
 use crate::ownership::claim::Standing;
 use crate::ownership::heartbeat::note_single_backup;
+use crate::restore::freshness;
 use crate::restore::plan::{Choice, Plan};
 use crate::temporary::TemporaryFile;
 use crate::writing::job::{Job, Target};
@@ -62,6 +63,8 @@ struct Model {
     staging: Staging,
     /// The ids that production has had.
     production: Vec<ClusterId>,
+    /// How many of them were replaced by a recovery. Retention keeps the last history of each.
+    recoveries: usize,
     /// For each of production's databases, the true times of its changes and the new values.
     changes: BTreeMap<&'static str, Vec<(i64, Option<u64>)>>,
     /// The values that single backups have stored beside a continuous one, which may not have noticed them yet.
@@ -85,6 +88,7 @@ impl Model {
             world,
             staging: Staging::Absent,
             production: Vec::new(),
+            recoveries: 0,
             stored_beside: Vec::new(),
             changes: NAMES.map(|name| (name, vec![(0, None)])).into(),
         };
@@ -272,6 +276,7 @@ impl Model {
             let mut recovered = self.world.state().clusters[&self.id(PRODUCTION)].clone();
             recovered.recovered_from.insert(source, Some(recovered.index));
             recovered.index += 1;
+            self.recoveries += 1;
             self.found(PRODUCTION, recovered);
         } else {
             // The new cluster may come from a drill, after which the old one has continued.
@@ -318,7 +323,7 @@ impl Model {
     }
 
     fn plan(&self, cluster: Option<ClusterId>) -> Plan {
-        Plan::new(&self.world, &[], None, cluster).unwrap()
+        Plan::new(&self.world, &Identities::default(), &[], None, cluster).unwrap()
     }
 
     fn fetch(&self, choice: &Choice) -> Result<u64> {
@@ -333,7 +338,7 @@ impl Model {
         let survey = self.job(PRODUCTION).source.survey();
         let Some(survey) = survey
             .ok()
-            .filter(|it| matches!(freshness::judge(&self.world, it), Ok(None)))
+            .filter(|it| matches!(freshness::judge(&self.world, it, &mut Vec::new()), Ok(None)))
         else {
             return false;
         };
@@ -434,7 +439,15 @@ impl Model {
     fn restore(&self, time: Option<i64>) -> Option<BTreeMap<String, (u64, Choice)>> {
         let error = self.world.state().clock_error;
         self.set_clock(0);
-        let plan = |cluster| Plan::new(&self.world, &[], time.map(|time| Time(time as u64)), cluster);
+        let plan = |cluster| {
+            Plan::new(
+                &self.world,
+                &Identities::default(),
+                &[],
+                time.map(|time| Time(time as u64)),
+                cluster,
+            )
+        };
         let fetch = |choice: Choice| -> Result<_> { Ok((choice.database.clone(), (self.fetch(&choice)?, choice))) };
         let chosen = (self.staging == Staging::Shared).then(|| {
             let refusal = plan(None)
@@ -547,18 +560,30 @@ impl Model {
         self.heal();
         self.sites.iter_mut().for_each(|site| site.follower = None);
         let own = |model: &Self| {
-            let ids = catalog::history_ids(&model.world, "a").unwrap();
-            ids.iter().filter(|id| model.production.contains(&id.cluster)).count()
+            let mut ids = catalog::history_ids(&model.world, "a").unwrap();
+            ids.retain(|id| model.production.contains(&id.cluster));
+            ids
         };
         for _ in 0..30 {
             self.world.state().pass(KEEP);
             self.write(PRODUCTION, "a", true);
             self.back_up(PRODUCTION).unwrap();
-            if own(self) <= 4 {
+            let ids = own(self);
+            let former = ids.iter().filter(|id| id.cluster != self.id(PRODUCTION)).count();
+            // A kept history with a wrong time makes retention distrust one more interval.
+            let wrong = ids
+                .windows(2)
+                .take(former)
+                .filter(|it| it[1].began < it[0].began)
+                .count();
+            if former <= self.recoveries && ids.len() - former <= 4 + wrong {
                 return;
             }
         }
-        panic!("retention keeps {} histories", own(self));
+        panic!(
+            "retention keeps {:#?}",
+            Vec::from_iter(own(self).iter().map(|id| id.name()))
+        );
     }
 }
 

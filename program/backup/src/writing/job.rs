@@ -85,6 +85,7 @@ impl Job {
             .claimant()
             .look(&*self.target.store, &*self.source, cluster, digest::of_store)?;
         self.metrics.set_conflict(verdict.is_conflict());
+        self.metrics.set_left_data(verdict.has_left_data);
         Ok(verdict)
     }
 

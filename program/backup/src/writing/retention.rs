@@ -58,9 +58,9 @@ pub fn apply(target: &Target, cluster: ClusterId, database: &str) -> Result<usiz
     let kept = &histories[at];
     let older = histories[..at].iter();
     let mut obsolete: Vec<&History> = older.filter(|old| is_replaced(old, kept, margins[at])).collect();
-    // No newer history has the data of a cluster from which nothing was restored.
+    // Only a restore proves that a newer history has the data of an earlier cluster.
     for abandoned in &succession.abandoned {
-        let catalog = Catalog::load(store, database, &owners.succession(*abandoned), Scope::Newest)?;
+        let catalog = Catalog::load(store, database, &owners.lineage(*abandoned), Scope::Newest)?;
         let last = catalog.newest().map(|found| found.history.id);
         obsolete.retain(|old| Some(old.id) != last);
     }

@@ -19,9 +19,9 @@ use crate::cluster::source::Survey;
 use crate::format::names::Step;
 use crate::format::paths::CATALOG;
 use crate::ownership::claim::Standing;
-use crate::ownership::descent;
 use crate::ownership::heartbeat::note_single_backup;
 use crate::ownership::owners::{Event, Owners};
+use crate::ownership::roster;
 use crate::progress::{NewProgress, Progress};
 use crate::store::{PARALLEL, in_parallel};
 use crate::variation::keeps;
@@ -52,8 +52,9 @@ pub fn take_over(job: &Job) -> Result<()> {
     owners.forget_outdated_restores(store, cluster, digest::of_store)?;
     owners.record_recovery(store, &*job.source, cluster, digest::of_store)?;
     owners.record(store, cluster, Event::Forced)?;
-    if let Some(previous) = owners.unrelated_predecessor(cluster).filter(|_| is_new) {
-        warn(&format!("Warning: {}.", descent::warning(store, cluster, previous)));
+    let left = owners.without_heir(cluster);
+    if is_new && let Some(warning) = roster::not_carried_over(store, &owners, cluster, &left, digest::of_store) {
+        warn(&format!("Warning: {warning}."));
     }
     Ok(())
 }

@@ -430,9 +430,12 @@ impl Writer {
         Ok(())
     }
 
-    /// Whether the mark in the store names the last step.
-    pub fn has_marked_last_step(&self) -> bool {
-        self.mark.is_some_and(|mark| mark.number == self.last.number)
+    /// Whether the mark in the store names the last step, and has reached the surveyed version. A version can rise while all
+    /// pages stay the same, and the check would take that for lost steps.
+    pub fn is_marked(&self, survey: &Survey) -> bool {
+        let version = survey.find(&self.database).and_then(|it| it.version);
+        self.mark
+            .is_some_and(|mark| mark.number == self.last.number && Some(mark.index) >= version)
     }
 
     /// Records which step is the last one, and until when it was current.

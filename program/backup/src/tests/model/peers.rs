@@ -30,7 +30,7 @@ impl Process {
         store.user = host;
         job.target.store = Box::new(store);
         let job = Arc::new(job);
-        let peer = Peer::new(&job, &[], model.random.unique());
+        let peer = Peer::new(&job, model.random.unique());
         Self {
             job,
             route,

@@ -182,8 +182,8 @@ fn follow_until_signal(options: &Backup, job: Job) -> Result<i32> {
         }
     })?;
     let _watch = watch_age(Arc::clone(&metrics))?;
-    let (shared, recipients) = (Arc::clone(&job), options.recipients.clone());
-    let task = Task::start(move |stop| peers::run(&shared, &recipients, &stop))?;
+    let shared = Arc::clone(&job);
+    let task = Task::start(move |stop| peers::run(&shared, &stop))?;
     while !stop.wait(Duration::from_secs(1)) {
         if task.is_finished() {
             return Err(Failure::new("the backup's thread has failed"));
