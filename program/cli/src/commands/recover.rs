@@ -1,6 +1,10 @@
 //! Implements `dqlitepy recover`, which continues a cluster from its newest remaining directory after it has lost its majority for
 //! good, or moves a member to a new address.
 
+mod obstacles;
+mod stored;
+
+use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::net::TcpListener;
@@ -12,9 +16,10 @@ use dqlitepy::{Node, Role, inspect_directory};
 use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_base::report;
 use dqlitepy_base::terminal::confirm;
-use dqlitepy_connect::{self as connect, Confirm, Connect};
+use dqlitepy_connect::Confirm;
 use serde_json::{Value, json};
 
+use self::stored::Stored;
 use super::directory_copy::{copy, destination, move_away, restore_certificates};
 use super::directory_report::{Directory, Identity};
 use super::relocate::Update;
@@ -28,6 +33,9 @@ pub(crate) struct Recover {
     /// The address of the recovered node from now on. To change only an address, use `dqlitepy move` [default: the one that it had]
     #[arg(long)]
     pub(crate) address: Option<String>,
+    /// Find out whether this store has newer writes than the directories, and show how to restore them. Since 0.9.0
+    #[arg(long, value_name = "STORE")]
+    pub(crate) backup: Option<String>,
     /// Show what would be done, and change nothing
     #[arg(long)]
     pub(crate) dry_run: bool,
@@ -37,9 +45,6 @@ pub(crate) struct Recover {
     #[command(flatten)]
     pub(crate) confirm: Confirm,
 }
-
-/// How long the other members may take to say who leads. An election takes up to 6 s.
-const LEADER_MS: u32 = 10_000;
 
 /// The steps of the recovery that these directories allow.
 struct Plan {
@@ -54,6 +59,7 @@ struct Plan {
     kept: Vec<u64>,
     others: Vec<PathBuf>,
     copies: Vec<PathBuf>,
+    stored: Stored,
 }
 
 pub(crate) fn recover(options: &Recover, config: Option<&Place>) -> Result<i32> {
@@ -70,19 +76,25 @@ pub(crate) fn recover(options: &Recover, config: Option<&Place>) -> Result<i32> 
 }
 
 fn recover_or_move(options: &Recover) -> Result<i32> {
-    if let (Some(address), [directory]) = (&options.address, options.directories.as_slice())
-        && let Some(leader) = leader_of_others(directory)?
-    {
-        return move_to(address, directory, &leader, options);
-    }
     let found = options
         .directories
         .iter()
         .map(|directory| inspect(directory))
         .collect::<Result<Vec<_>>>()?;
     check(&found)?;
+    if let (Some(address), [only]) = (&options.address, found.as_slice())
+        && let Some(leader) = obstacles::leader_of_others(only)?
+    {
+        return move_to(address, &only.path, &leader, options);
+    }
     check_majority(&found)?;
     let plan = plan(options, found)?;
+    // Otherwise the library decides before the plan is shown.
+    if options.dry_run || !options.confirm.yes {
+        obstacles::check_address(&plan.address, plan.address != plan.before)?;
+        plan.node()?;
+        obstacles::check_members(&plan.found, options.dry_run)?;
+    }
     let explanation = plan.explain();
     if options.dry_run {
         if options.json {
@@ -106,21 +118,9 @@ fn recover_or_move(options: &Recover) -> Result<i32> {
             "The cluster has a new id. Remove a pinned cluster_id from nodes and clients, or change it to the one in \
              `dqlitepy status`.\n",
         )?;
+        report::text(&plan.stored.next_step())?;
     }
     Ok(0)
-}
-
-/// Returns the leader of the other members, if they have one. The cluster then needs no recovery, and only the address changes.
-fn leader_of_others(directory: &str) -> Result<Option<String>> {
-    let found = inspect(directory)?;
-    check(std::slice::from_ref(&found))?;
-    let others = found.members.iter().filter(|member| Some(member.id) != found.id());
-    let addresses: Vec<&str> = others.map(|member| member.address.as_str()).collect();
-    if addresses.is_empty() {
-        return Ok(None);
-    }
-    let others = connect::list::with_addresses(&connect::prepare(directory, &Connect::default())?, &addresses);
-    Ok(connect::client(&others, LEADER_MS)?.leader().ok())
 }
 
 fn move_to(address: &str, directory: &str, leader: &str, options: &Recover) -> Result<i32> {
@@ -187,15 +187,15 @@ fn check(found: &[Directory]) -> Result<()> {
     Ok(())
 }
 
+fn cluster_id(directory: &Directory) -> Option<String> {
+    let file = fs::read_to_string(Path::new(&directory.path).join("cluster-id")).ok()?;
+    file.lines().next().filter(|id| id.len() == 32).map(str::to_owned)
+}
+
 /// Refuses directories with different cluster ids. A recovered cluster and its predecessor have the same members, and the
 /// predecessor may have the longer log.
 fn check_cluster_ids(found: &[Directory]) -> Result<()> {
-    let mut known = found.iter().filter_map(|directory| {
-        let name = &directory.path;
-        let file = fs::read_to_string(Path::new(name).join("cluster-id")).ok()?;
-        let id = file.lines().next().filter(|id| id.len() == 32)?;
-        Some((name, id.to_owned()))
-    });
+    let mut known = found.iter().filter_map(|it| Some((&it.path, cluster_id(it)?)));
     let Some((first, id)) = known.next() else {
         return Ok(());
     };
@@ -222,7 +222,7 @@ fn check_majority(found: &[Directory]) -> Result<()> {
         false => voters.iter().filter(|id| can_vote(id)).count(),
     };
     if found.len() > 1 && here > voters.len() / 2 {
-        let outcome = match found.iter().find(|it| it.is_damaged()) {
+        let outcome = match found.iter().find(|it| it.problems.iter().any(obstacles::is_in_log)) {
             Some(it) => format!(
                 "but {} is damaged and may wait for the lost members. If no leader appears, stop them and recover again",
                 it.path
@@ -231,7 +231,7 @@ fn check_majority(found: &[Directory]) -> Result<()> {
         };
         return Err(Failure::new(format!(
             "these are {here} of the cluster's {} voters, which is a majority. What to do: start them, {outcome}. \
-             If one of them does not start, leave its directory out",
+             If one of them does not start, see dqlitepy doctor, and leave its directory out only if its log is damaged",
             voters.len()
         )));
     }
@@ -260,13 +260,7 @@ fn plan(options: &Recover, mut found: Vec<Directory>) -> Result<Plan> {
     // Among equal logs, the directory that was named first wins.
     let newest = (0..found.len()).rev().max_by_key(|n| place(&found[*n])).unwrap_or(0);
     let base = found.remove(newest);
-    if base.is_damaged() {
-        return Err(Failure::new(format!(
-            "{} has the newest log, and is damaged. What to do: see dqlitepy doctor {}. If the other members are lost, \
-             start its node once, which sets the damaged part aside, stop it, and recover again. Or leave this directory out",
-            base.path, base.path
-        )));
-    }
+    obstacles::check_files(&base)?;
     let now = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .map_or(0, |now| now.as_secs());
@@ -277,11 +271,12 @@ fn plan(options: &Recover, mut found: Vec<Directory>) -> Result<Plan> {
     let kept = found.iter().filter_map(Directory::id).collect();
     let others = found.iter().map(absolute).collect::<Result<Vec<_>>>()?;
     let path = absolute(&base)?;
-    // A recovery that was refused in this second has left its copy.
+    // A recovery that has run in this second has left its copy.
     let time = (now..now + 60).find(|time| !destination(&path, *time, false).exists());
     let copy = |directory: &PathBuf| destination(directory, time.unwrap_or(now), *directory != path);
     let Identity { id, address: before } = base.node.clone().unwrap_or_default();
     Ok(Plan {
+        stored: Stored::compare(options.backup.as_deref(), cluster_id(&base).as_deref(), base.last_index)?,
         copies: std::iter::once(&path).chain(&others).map(copy).collect(),
         id,
         address: options.address.clone().unwrap_or_else(|| before.clone()),
@@ -325,6 +320,7 @@ impl Plan {
                 lost.join(" and ")
             ));
         }
+        lines.push(self.stored.explain());
         if is_in_doubt(&self.found) {
             lines.push(format!(
                 "{} is in doubt: it may lack acknowledged writes that another member has.",
@@ -348,8 +344,8 @@ impl Plan {
         lines.join("\n")
     }
 
-    fn carry_out(&self) -> Result<()> {
-        copy(&self.base, &self.copies[0])?;
+    /// Returns the node that recovers, which has not started yet.
+    fn node(&self) -> Result<Node> {
         let name = self
             .base
             .to_str()
@@ -361,7 +357,19 @@ impl Plan {
         {
             node.set_bind_address(&loopback)?;
         }
-        node.recover()?;
+        Ok(node)
+    }
+
+    fn carry_out(&self) -> Result<()> {
+        let node = self.node()?;
+        copy(&self.base, &self.copies[0])?;
+        let before = modifications(&self.base).ok();
+        node.recover().inspect_err(|_| {
+            if before.is_some() && modifications(&self.base).ok() == before {
+                // A copy that stays only takes room.
+                let _ = fs::remove_dir_all(&self.copies[0]);
+            }
+        })?;
         node.stop()?;
         for (other, copy) in self.others.iter().zip(&self.copies[1..]) {
             let moved = move_away(other, copy);
@@ -399,15 +407,15 @@ impl Plan {
         }
         let mut text = format!(
             "Node {} is the only member of its cluster now. The former content is in {}.\n\
-             Start it as before, for example:\n  dqlitepy serve {} --address {}\n",
+             Start the program or service that ran it as before, with the directory {} and the address {}.\n",
             self.id,
             self.copies[0].display(),
             self.base.display(),
             self.address
         );
         text.push_str(&format!(
-            "Every other member starts with an empty directory and this node in its list:\n  \
-             dqlitepy serve DIR --address ADDRESS --cluster {},ADDRESS --bootstrap never\n",
+            "Every other member starts with an empty directory and {} in its setting `cluster`. With `bootstrap` set to \
+             `never`, it cannot found another cluster.\n",
             self.address
         ));
         text
@@ -424,8 +432,18 @@ impl Plan {
             "copy": self.copies[0],
             "emptied": self.others,
             "emptied_copies": self.copies[1..],
+            "backup_is_newer": self.stored.is_newer(),
         })
     }
+}
+
+/// Returns the size and the time of the last change of each entry in a directory.
+fn modifications(directory: &Path) -> io::Result<BTreeMap<PathBuf, (u64, SystemTime)>> {
+    let describe = |entry: fs::DirEntry| {
+        let found = entry.metadata()?;
+        Ok((entry.path(), (found.len(), found.modified()?)))
+    };
+    fs::read_dir(directory)?.map(|entry| describe(entry?)).collect()
 }
 
 /// Returns a free port on loopback if `address` is not this host's. A directory may be recovered on another host or in another pod.
