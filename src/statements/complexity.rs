@@ -6,9 +6,9 @@
 use std::ffi::CStr;
 use std::time::{Duration, Instant};
 
-/// The stack for the program of one statement or trigger, which holds expressions of several times SQLite's own depth. Some
+/// The stack for the program of one statement or trigger, which holds an expression with about 3,000 levels. Some
 /// recursions are not watched, and need up to a few times as much for the same expression. The threads have 8 MiB.
-const PROGRAM_STACK: usize = 1 << 20;
+const PROGRAM_STACK: usize = 1536 << 10;
 /// The stack for all programs together. The longest chain of triggers takes half of it.
 const STACK: usize = 3 << 20;
 /// The sum of all allocations, including freed ones. A long text gets more, because its syntax tree alone is that much larger.

@@ -4,6 +4,7 @@ data/indexes-0.7.0.tar.xz has a node's directory of that release and a backup, a
 """
 
 import os
+import re
 import sqlite3
 import tarfile
 from contextlib import closing
@@ -103,11 +104,36 @@ def test_a_restored_database_is_rebuilt_unless_another_sqlite_has_written_it(sto
             assert damaged(connection) == ([] if version == 3_054_001 else REPAIRABLE)
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="docs/reference/known-faults.md")
 def test_a_stored_column_beside_a_trigger_is_updated(stored, address):
     with db.Node(address, stored, node_id=1) as node, closing(db.connect(node, "app.db", autocommit=True)) as connection:
+        state = "SELECT s, (SELECT count(*) FROM child) FROM watched"
+        assert connection.execute(state).fetchall() == [(0, 1)], "the repair fires no trigger"
         connection.execute("UPDATE watched SET b = 1")
         assert is_intact(connection, "watched")
+        assert connection.execute(state).fetchall() == [(0, 0)]
+
+
+def test_each_start_reports_what_needs_an_operator(stored, tmp_path):
+    def noted():
+        return (stored / "like-indexes").read_text().splitlines() if (stored / "like-indexes").exists() else []
+
+    subjects = ['"of_clash" of the database "app.db" is']
+    subjects += [f'"{table}" in the database "app.db" are' for table in ("parent", "replacing")]
+    with Cluster(tmp_path / "work", 1, listed=False) as cluster:
+        node = cluster[1]
+        node.dir = stored
+        for _ in range(2):
+            node.start()
+            wait_until(lambda: "3.55//" in noted() and all(f"{it} out of date" in node.log() for it in subjects), 30, node.log)
+            query = re.search("This lists the duplicates: (.* > 1)", node.log())[1]
+            node.kill()
+        node.start()
+        with closing(cluster.connect("app.db")) as connection:
+            assert connection.execute(query).fetchall() == [(0, 2)]
+            connection.executescript("DROP INDEX of_clash; DROP TABLE child; DELETE FROM replacing WHERE a = 0")
+        node.kill()
+        node.start()
+        wait_until(lambda: "3.55/app.db" in noted(), 30, node.log)
 
 
 @pytest.mark.parametrize(
