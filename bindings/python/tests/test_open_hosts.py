@@ -4,10 +4,12 @@ import itertools
 import os
 import random
 import shutil
+import socket
 import sqlite3
 import subprocess
 import sys
 from contextlib import ExitStack, closing, suppress
+from types import SimpleNamespace
 
 import pytest
 from support import free_address, wait_until
@@ -21,6 +23,7 @@ logging.basicConfig(filename={!r}, level=logging.INFO)
 db.log_to(logging.getLogger())
 """
 REFUSED = "founded a cluster of its own"
+SAME_LIST = "the same list, in the same order"
 
 
 def cases(quick, *values):
@@ -126,7 +129,7 @@ def refusal(worker):
 
 @pytest.mark.parametrize(("first", "second", "loser_runs"), cases([(False, True, True)], *[[False, True]] * 3))
 def test_one_of_two_lone_nodes_refuses_calls(make_hosts, first, second, loser_runs):
-    hosts, have_data = make_hosts(2), (first, second)
+    hosts, have_data = make_hosts(2, tls=loser_runs), (first, second)
     run_alone(hosts, have_data)
     winner, loser = hosts[::-1] if have_data == (False, True) else hosts
     if loser_runs:
@@ -173,33 +176,149 @@ def test_the_advice_makes_one_cluster_of_three_lone_nodes(make_hosts, tmp_path, 
     assert [host.rows() for host in hosts] == [[kept, 7]] * 3
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 8))])
-def test_a_refusal_lasts_through_random_restarts(make_hosts, seed):
+def prepare(hosts, kinds):
+    """Gives each host a directory of its kind, and returns its rows. "unused" has run alone, but has no data."""
+    image, rows = Host(hosts[0].dir.with_name("image"), hosts[0].stack), {}
+    for number, (host, kind) in enumerate(zip(hosts, kinds, strict=True)):
+        rows[host] = [] if "empty" in kind or "unused" in kind else [9] if "clone" in kind else [number]
+        if kind == "empty":
+            continue
+        source, address = image if "clone" in kind else host, host.address
+        if "moved" in kind:
+            host.address = image.address
+        if not source.dir.exists():
+            source.start()
+            for value in rows[host]:
+                source.write(value)
+            stop(source)
+        if source is image:
+            shutil.copytree(image.dir, host.dir)
+        host.address = address
+        if "moved" in kind:
+            done = run("move", "--yes", "--address", address, host.dir)
+            assert done.returncode == 0, done.stderr
+    return rows
+
+
+def start_unless_refused(host, hosts, **keys):
+    try:
+        host.start(hosts, **keys)
+    except Raised as error:
+        if REFUSED not in str(error):
+            raise
+        stop(host)
+
+
+def is_refused(host):
+    return (host.dir / "replaced").exists()
+
+
+KINDS = ["empty", "empty", "lone", "unused", "moved", "moved unused", "clone", "moved clone"]
+
+
+@pytest.mark.parametrize(("seed",), cases([(0,), (2,), (7,)], range(24)))
+def test_every_write_with_the_list_is_in_the_cluster_that_continues(make_hosts, seed):
     dice, hosts = random.Random(chosen_seed(seed)), make_hosts(3)
-    rows = {host: dice.choice([[], [number]]) for number, host in enumerate(hosts)}
-    run_alone(hosts, rows.values())
-    refused, serving = set(), None
-    for value in range(10, 20):
-        if serving and dice.random() < 0.4:
-            stop(serving) if dice.random() < 0.5 else serving.workers.pop().kill()
-            serving = None
-        host, shared = dice.choice([it for it in hosts if it is not serving]), dice.random() < 0.7
-        if serving and host not in refused:
-            refused.add(max(host, serving, key=lambda it: (not rows[it], hosts.index(it))))
-        if host in refused:
-            with pytest.raises(Raised, match=REFUSED):
-                host.start(hosts, shared=shared)
-            stop(host)
+    kinds = dice.choices(KINDS, k=3)
+    former, acknowledged, values = prepare(hosts, kinds), set(), itertools.count(10)
+    print(kinds)
+
+    def try_write(host):
+        try:
+            host.write(value := next(values))
+        except Raised as error:
+            if REFUSED in str(error):
+                stop(host)
+            return False
+        acknowledged.add(value)
+        print("acknowledged by", host.dir.name)
+        return True
+
+    def follow_advice_and_write():
+        for host in hosts:
+            if is_refused(host):
+                stop(host)
+            # A first write at the moment of the refusal revokes it.
+            if is_refused(host):
+                host.empty()
+                del former[host]
+            if not host.workers:
+                start_unless_refused(host, hosts, timeout=0.5)
+        return all(host.workers and try_write(host) for host in hosts)
+
+    for host in dice.choices(hosts, k=3) + dice.sample(hosts, 3):
+        print("stop" if host.workers else "start", host.dir.name)
+        if host.workers:
+            stop(host) if dice.random() < 0.5 else host.workers.pop().kill()
         else:
-            host.start(hosts, shared=shared)
-            if serving:
-                assert REFUSED in wait_until(lambda it=serving: refusal(it.workers[0]))
-                serving.workers.pop().kill()
-            serving = host
-        if serving and (rows[serving] or dice.random() < 0.3):
-            serving.write(value)
-            rows[serving].append(value)
-            assert serving.rows() == rows[serving]
+            start_unless_refused(host, hosts, timeout=0.5)
+        for writer in hosts:
+            if dice.random() < 0.7 and writer.workers:
+                try_write(writer)
+    wait_until(follow_advice_and_write, 60, lambda: [it.log.read_text() for it in hosts])
+    kept = [rows for host, rows in former.items() if kinds[hosts.index(host)] != "empty"]
+    assert len(kept) == (kinds != ["empty"] * 3), "exactly one of the former databases continues"
+    for host in hosts:
+        host.start(hosts)
+        assert acknowledged <= set(host.rows())
+        assert [it for it in host.rows() if it < 10] == (kept[0] if kept else [])
+
+
+@pytest.mark.parametrize(
+    ("kind", "shared"), cases([("moved clone", True)], ["lone", "moved", "clone", "moved clone"], [False, True])
+)
+def test_a_refusal_lasts_and_each_command_explains_it(make_hosts, tmp_path, kind, shared):
+    winner, loser = hosts = make_hosts(2)
+    rows = prepare(hosts, [kind] * 2)
+    winner.start(hosts)
+    start_unless_refused(loser, hosts, shared=shared)
+    wait_until(lambda: is_refused(loser))
+    answers = [run("status", "--check", winner.dir), run("status", "--timeout", "1", loser.dir), run("doctor", loser.dir)]
+    assert [it.returncode for it in answers] == [1, 3, 1]
+    for text in (it.stdout + it.stderr for it in answers):
+        assert "cannot be merged" in text
+        assert "dqlitepy extract" in text
+        assert "unusable" not in text
+        assert "Damage" not in text
+    stop(*hosts)
+    with pytest.raises(Raised, match=REFUSED):
+        loser.start(hosts, shared=shared)
+    assert run("extract", loser.empty(), tmp_path / "saved").returncode == 0
+    with closing(sqlite3.connect(tmp_path / "saved" / "app.db")) as saved:
+        assert [a for (a,) in saved.execute("SELECT a FROM t")] == rows[loser]
+
+
+@pytest.mark.parametrize(("kind",), cases([("lone",)], ["lone", "empty"]))
+def test_a_lone_node_takes_no_write_and_no_member_before_the_first_host_answers(make_hosts, kind):
+    first, second, third = hosts = make_hosts(3)
+    prepare(hosts, [kind, "lone", "empty"])
+    third.start(hosts)
+    for _ in range(2):
+        second.start(hosts, timeout=1)
+        second.wait_for_log(f"it waits for {first.address}")
+        with pytest.raises(Raised, match="has run alone"):
+            second.write(7)
+    first.start(hosts)
+    third.write(8)
+    assert first.rows() == third.rows() == ([0, 8] if kind == "lone" else [1, 8])
+
+
+@pytest.mark.parametrize(("mistake", "tls"), [("others", False), ("itself first", True), ("localhost", False)])
+def test_lists_without_exactly_one_founder_are_reported(make_hosts, mistake, tls):
+    hosts = make_hosts(2, tls)
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        alias = SimpleNamespace(address=f"localhost:{free.getsockname()[1]}")
+    if mistake == "localhost":
+        hosts[0].address = alias.address.replace("localhost", "127.0.0.1")
+    for host, other in (hosts, hosts[::-1]):
+        host.start({"others": [other], "itself first": [host, other], "localhost": [alias, hosts[1]]}[mistake], timeout=0.5)
+    for host in hosts:
+        host.wait_for_log(SAME_LIST)
+        with pytest.raises(Raised, match=SAME_LIST):
+            host.write(1)
+        assert sum(SAME_LIST in line for line in host.warnings()) == 1
+    stop(*hosts)
+    form(hosts)
 
 
 @pytest.mark.parametrize(("order", "loser_runs"), cases([(1, False)], [1, -1], [False, True]))
@@ -215,6 +334,24 @@ def test_lone_nodes_agree_although_each_lists_itself_first_or_last(make_hosts, o
         with pytest.raises(Raised, match=REFUSED):
             loser.start(hosts[::-order])
     assert winner.rows() == [0]
+
+
+def test_the_extension_waits_for_the_first_host_and_says_so(make_hosts):
+    first, second = hosts = make_hosts(2)
+    prepare(hosts, ["empty", "lone"])
+    keys = f"dir={second.dir}&address={second.address}&cluster={first.address},{second.address}&timeout_ms=300"
+    with closing(Interpreter()) as worker:
+        worker(f"import sqlite3; db.register_vfs(); c = sqlite3.connect('file:app.db?vfs=dqlitepy&{keys}', uri=True)")
+
+        def cause():
+            assert refusal(worker)
+            return worker("c.execute('PRAGMA dqlitepy_error').fetchone()[0]")
+
+        said = wait_until(lambda: "has run alone" in (text := cause()) and text)
+        assert "is still starting" in said
+        assert first.address in said
+        first.start(hosts)
+        assert first.rows() == [1]
 
 
 def test_the_winners_warning_agrees_with_the_refusal(make_hosts):
@@ -236,6 +373,22 @@ def test_lone_nodes_of_the_automatic_bootstrap_only_warn(make_hosts):
         host.start(hosts, bootstrap="auto")
     hosts[1].wait_for_log("is alone in its cluster")
     assert [host.rows() for host in hosts] == [[0], [1]]
+
+
+def test_a_waiting_founder_does_not_prevent_a_recovery(make_hosts):
+    first, survivor, _ = hosts = make_hosts(3, tls=True)
+    form([first, survivor])
+    survivor.write(7)
+    stop(first)
+    stop(survivor)
+    first.empty()
+    first.log.write_text("")
+    first.start(hosts)
+    first.wait_for_log("it waits for")
+    done = run("recover", "--yes", survivor.dir)
+    assert done.returncode == 0, done.stderr
+    survivor.start(hosts)
+    assert first.rows() == [7]
 
 
 @pytest.mark.long
