@@ -2127,6 +2127,25 @@ int dqlitepy_session_resume(dqlitepy_handle session,
                             const char *saved);
 
 /**
+ * Provides a spare session, on which reads can run while this session is busy or inside another thread's transaction.
+ *
+ * The spare gets the session's cluster, certificate, PRAGMAs, restriction, fence, timeout, replay, column descriptions and limit of
+ * results. Both share one read mode. The spare sees the session's commits in every mode, and waits for a write of unknown outcome.
+ * It has its own last_insert_rowid() and changes(). Interrupting or closing the session ends the spare's calls too.
+ *
+ * @param session the session
+ * @param earlier a spare from an earlier call, or 0. This call never closes it
+ * @param spare_out receives `earlier` if that still has the session's settings, and otherwise a new session, which the caller
+ *   closes with dqlitepy_session_close. It receives 0 on failure, and if the session has temporary objects or attached databases
+ * @note Does not block, even during a call of another thread. The spare connects at its first statement.
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_NOMEM, DQLITEPY_SHUTDOWN or DQLITEPY_STOPPED
+ * @since 0.9.0
+ */
+int dqlitepy_session_spare(dqlitepy_handle session,
+                           dqlitepy_handle earlier,
+                           dqlitepy_handle *spare_out);
+
+/**
  * Runs any statement with its bound values, as dqlitepy_statement_query does, and also counts its changes for
  * dqlitepy_rows_changes. The result of a statement without rows has no columns.
  *

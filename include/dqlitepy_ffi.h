@@ -190,6 +190,7 @@ int dqlitepy_session_set_lease(dqlitepy_handle session, dqlitepy_handle lease);
 int dqlitepy_session_reset(dqlitepy_handle session);
 int dqlitepy_session_state(dqlitepy_handle session, int *flags_out, char **saved_out);
 int dqlitepy_session_resume(dqlitepy_handle session, const char *saved);
+int dqlitepy_session_spare(dqlitepy_handle session, dqlitepy_handle earlier, dqlitepy_handle *spare_out);
 int dqlitepy_statement_run(dqlitepy_handle statement, dqlitepy_handle *rows_out);
 int dqlitepy_rows_changes(dqlitepy_handle rows, int64_t *last_insert_id_out, int64_t *rows_affected_out, int *has_id_out);
 int dqlitepy_session_prepare_write(dqlitepy_handle session, const char *sql, int64_t sql_size, dqlitepy_handle *statement_out);

@@ -73,6 +73,7 @@ static const struct callee {
 	CALLEE(session_reset, "ie"),
 	CALLEE(session_state, "ieoT"),
 	CALLEE(session_resume, "ieN"),
+	CALLEE(session_spare, "ieUH"),
 	CALLEE(session_prepare_write, "ieszH"),
 	CALLEE(session_exec_writes, "ieMCw"),
 	CALLEE(statement_run, "imH"),

@@ -159,7 +159,6 @@ unsafe extern "C" {
     pub(crate) fn dqlitepy_rows_row(rows: u64, values: *mut RawValue, count: u64) -> c_int;
     pub(crate) fn dqlitepy_rows_close(rows: u64) -> c_int;
     pub(crate) fn dqlitepy_session_run_transaction(session: u64, callback: TransactionCallback, data: *mut c_void) -> c_int;
-    pub(crate) fn dqlitepy_session_run_exclusive(session: u64, callback: TransactionCallback, data: *mut c_void) -> c_int;
     pub(crate) fn dqlitepy_session_close(session: u64) -> c_int;
     pub(crate) fn dqlitepy_shutdown() -> c_int;
     pub(crate) fn dqlitepy_last_error() -> *mut c_char;
@@ -227,6 +226,7 @@ unsafe extern "C" {
     pub(crate) fn dqlitepy_session_reset(session: u64) -> c_int;
     pub(crate) fn dqlitepy_session_state(session: u64, flags_out: *mut c_int, saved_out: *mut *mut c_char) -> c_int;
     pub(crate) fn dqlitepy_session_resume(session: u64, saved: *const c_char) -> c_int;
+    pub(crate) fn dqlitepy_session_spare(session: u64, earlier: u64, spare_out: *mut u64) -> c_int;
     pub(crate) fn dqlitepy_statement_run(statement: u64, rows_out: *mut u64) -> c_int;
     pub(crate) fn dqlitepy_rows_changes(rows: u64, last_insert_id_out: *mut i64, rows_affected_out: *mut i64, has_id_out: *mut c_int) -> c_int;
     pub(crate) fn dqlitepy_session_prepare_write(session: u64, sql: *const c_char, sql_size: i64, statement_out: *mut u64) -> c_int;

@@ -66,6 +66,15 @@ impl Connection {
         check(unsafe { ffi::dqlitepy_session_resume(self.session, saved.as_ptr()) })
     }
 
+    /// Opens a connection with this one's present settings, on which reads can run while this one is busy. It sees this one's
+    /// commits in every read mode, and works until this one is closed. None if this one has temporary state. Does not block.
+    /// Since 0.9.
+    pub fn spare(&self) -> Result<Option<Self>> {
+        // SAFETY: the place lives through the call.
+        let session = output(|out| unsafe { ffi::dqlitepy_session_spare(self.session, 0, out) })?;
+        Ok(if session == 0 { None } else { Some(Self { session }) })
+    }
+
     /// Prepares the first statement of a text, if it has any. Also returns the rest, which is empty unless another statement
     /// follows. Since 0.6.
     pub fn prepare_first<'s>(&self, sql: &'s str) -> Result<Option<(Statement<'_>, &'s str)>> {

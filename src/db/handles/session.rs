@@ -1,5 +1,7 @@
 //! Shares a session between threads. Calls are serialized, and closing the session wakes all waiting callers.
 
+mod spare;
+
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -15,6 +17,7 @@ use crate::db::session::local_reads::{ReadMode, Reads};
 use crate::db::session::part::Part;
 use crate::db::session::replay::{LeaseCheck, replay_of_environment};
 use crate::db::session::reset::{self, StateReport};
+use crate::db::session::template::Template;
 use crate::db::session::{Changes, Session};
 use crate::db::sql::Statement;
 use crate::error::{Error, Kind, Result};
@@ -94,6 +97,8 @@ pub(crate) struct SharedSession {
     pub(in crate::db) hold: Mutex<Option<Box<Conn>>>,
     /// A copy of the transaction state of `core`, readable without its lock.
     in_transaction: AtomicBool,
+    /// The same for its settings. Spare sessions share the value until one of them changes a setting.
+    template: Mutex<Arc<Template>>,
     /// Is shared with the replay of `core`, because a read of the version does not wait for a running call.
     has_read_version: Arc<AtomicBool>,
     closed: AtomicBool,
@@ -152,6 +157,7 @@ impl SharedSession {
             database: name.to_owned(),
             metrics: Arc::clone(core.metrics()),
             has_read_version: Arc::clone(&core.replay.has_read_version),
+            template: Mutex::new(Arc::new(Template::of(&core))),
             core: Mutex::new(core),
             connector,
             keeper: Mutex::default(),
@@ -681,6 +687,7 @@ impl SharedSession {
     }
 
     fn leave(&self, core: &mut Session) {
+        self.update_template(core);
         if self.is_streaming() {
             self.in_transaction.store(core.in_transaction(), Ordering::Release);
             return;

@@ -26,6 +26,7 @@ pub(super) mod reset;
 mod saved;
 pub(super) mod settings;
 mod state;
+pub(super) mod template;
 mod transaction;
 pub(super) mod variants;
 

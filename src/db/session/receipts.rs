@@ -115,7 +115,8 @@ pub(super) fn await_undecided(session: &Session, deadline: Instant) -> Result<()
     };
     ask_cluster(&mut inquirer_for(session), &mut question, deadline)
         .map_err(|error| error.at("asking the cluster for the outcome of the session's previous write"))?;
-    *session.undecided.lock() = None;
+    // If this is a spare session, its main one may have recorded another write meanwhile.
+    session.undecided.lock().take_if(|latest| *latest == writer);
     Ok(())
 }
 

@@ -44,3 +44,16 @@ fn a_resumed_transaction_is_lost() -> TestResult {
     assert_eq!(content(db)?, "");
     Ok(())
 }
+
+#[test]
+fn a_spare_reads_beside_a_transaction() -> TestResult {
+    let single = single()?;
+    let (db, before) = (&single.db, content(&single.db)?);
+    db.execute_batch("BEGIN; INSERT INTO t VALUES (1)")?;
+    let spare = db.spare()?.ok_or("no spare")?;
+    assert_eq!(content(&spare)?, before);
+    db.execute_batch("COMMIT; CREATE TEMP TABLE own (a)")?;
+    assert_ne!(content(&spare)?, before);
+    assert!(db.spare()?.is_none());
+    Ok(())
+}

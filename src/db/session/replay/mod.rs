@@ -34,7 +34,7 @@ pub(crate) type LeaseCheck = Box<dyn Fn() -> bool + Send>;
 #[derive(Default)]
 pub(in crate::db) struct Replay {
     /// The limit of a record in bytes; 0 if replay is off.
-    limit: u64,
+    pub(super) limit: u64,
     /// Whether the caller can choose the setting, unlike with the library's own sessions.
     is_offered: bool,
     open: Option<Box<Recording>>,

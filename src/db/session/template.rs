@@ -1,0 +1,60 @@
+//! Copies those settings of a session that its spare sessions need, so that they can be read during a call.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use super::Session;
+use super::settings::{Busy, Fence};
+use crate::statements::restriction::Restriction;
+use crate::wire::Writer;
+
+pub(in crate::db) struct Template {
+    /// Whether the session has state that no other one can get.
+    pub(in crate::db) has_objects: bool,
+    busy: Busy,
+    pragmas: Vec<(String, String)>,
+    column_info: bool,
+    fence: Option<Fence>,
+    restriction: Restriction,
+    replay_limit: u64,
+    undecided: Arc<Mutex<Option<Writer>>>,
+}
+
+impl Template {
+    pub(in crate::db) fn of(session: &Session) -> Self {
+        Self {
+            has_objects: session.state.has_objects(),
+            busy: session.settings.busy,
+            pragmas: session.state.pragmas.clone(),
+            column_info: session.settings.column_info,
+            fence: session.settings.fence.clone(),
+            restriction: session.settings.restriction,
+            replay_limit: session.replay.limit,
+            undecided: Arc::clone(&session.undecided),
+        }
+    }
+
+    #[inline]
+    pub(in crate::db) fn describes(&self, session: &Session) -> bool {
+        self.has_objects == session.state.has_objects()
+            && self.busy.limit() == session.settings.busy.limit()
+            && self.pragmas == session.state.pragmas
+            && self.column_info == session.settings.column_info
+            && self.fence == session.settings.fence
+            && self.restriction == session.settings.restriction
+            && self.replay_limit == session.replay.limit
+    }
+
+    /// Gives the settings to a session that has not connected yet. Returns true if they include a busy timeout.
+    pub(in crate::db) fn apply(&self, spare: &mut Session) -> bool {
+        spare.settings.busy = self.busy;
+        spare.state.pragmas.clone_from(&self.pragmas);
+        spare.settings.column_info = self.column_info;
+        spare.settings.fence.clone_from(&self.fence);
+        spare.settings.restriction = self.restriction;
+        spare.replay.set_limit(self.replay_limit);
+        spare.undecided = Arc::clone(&self.undecided);
+        self.busy.limit().is_some()
+    }
+}
