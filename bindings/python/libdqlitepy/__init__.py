@@ -7,10 +7,10 @@
 libdqlitepy.aio is the same for asyncio, libdqlitepy.sqlalchemy the dialect for SQLAlchemy.
 """
 
-from libdqlitepy._extension import register_vfs
-from libdqlitepy._host import Host
+from libdqlitepy._binding.extension import register_vfs
+from libdqlitepy._driver.host import Host
+from libdqlitepy._driver.target import shutdown
 from libdqlitepy._library import lib as _lib
-from libdqlitepy._target import shutdown
 from libdqlitepy.dbapi import *  # noqa: F403 (the names of PEP 249)
 from libdqlitepy.dbapi import __all__ as _dbapi_names
 from libdqlitepy.dbapi import open as open  # noqa: A004 (not in __all__, so that "import *" keeps the built-in one)

@@ -180,6 +180,7 @@ _NEWER_SIGNATURES: dict[str, list[Any]] = {
     "session_set_replay": [Handle, c_uint64],
     "session_state": [Handle, POINTER(c_int), _TEXT_OUT],
     "session_resume": [Handle, c_char_p],
+    "session_spare": [Handle, Handle, _HANDLE_OUT],
     "session_restrict": [Handle, c_int],
     "session_client": [Handle, _HANDLE_OUT],
     "client_status": [Handle, c_char_p, _TEXT_OUT],
@@ -251,6 +252,9 @@ def sqlite_code_name(code: int) -> str:
     elif hasattr(lib, "dqlitepy_code_name"):
         name = lib.dqlitepy_code_name(errors.SQL + code % 256)
     return name.decode() if name else "SQLITE_UNKNOWN"
+
+
+errors._sqlite_code_name = sqlite_code_name
 
 
 def taken(pointer: int | None) -> str | None:

@@ -8,36 +8,31 @@ import math
 import os
 import sys
 import time
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import AbstractContextManager, contextmanager, suppress
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
 from typing import Any, TypeVar, cast
 
-from libdqlitepy._base import (
-    LEGACY_TRANSACTION_CONTROL,
-    AnyNode,
-    Options,
-    check_wait,
-    parse_mode,
-)
-from libdqlitepy._blocking import BlockingConnection
-from libdqlitepy._candidate import LeaseStatus
-from libdqlitepy._columns import Column, StatementInfo, describe, register_converter
-from libdqlitepy._cursor import BlockingCursor
-from libdqlitepy._forks import follow_forks
-from libdqlitepy._held import Hold
-from libdqlitepy._inference import leave_ended_grants, may_roll_back, refuse_late_work
-from libdqlitepy._inquiries import Inquiry, count_orphans
-from libdqlitepy._lease import BaseLease, Lease
-from libdqlitepy._library import Progress, check, lib, text, text_from
-from libdqlitepy._repeat import Repeats, refuse_open_transaction
-from libdqlitepy._restriction import restrict
+from libdqlitepy._binding.state import ConnectionState
+from libdqlitepy._binding.waiting import Request, open_session
+from libdqlitepy._columns import Column, StatementInfo, register_converter
+from libdqlitepy._driver import copies, reads
+from libdqlitepy._driver.blocking import BlockingConnection
+from libdqlitepy._driver.blocking_cursor import BlockingCursor
+from libdqlitepy._driver.copies import Report
+from libdqlitepy._driver.forks import follow_forks
+from libdqlitepy._driver.options import LEGACY_TRANSACTION_CONTROL, AnyNode, Options, check_wait, parse_mode
+from libdqlitepy._driver.procedures import complete
+from libdqlitepy._driver.target import connect_arguments
+from libdqlitepy._leases.candidate import LeaseStatus
+from libdqlitepy._leases.held import Hold
+from libdqlitepy._leases.lease import BaseLease, Lease
+from libdqlitepy._library import lib
 from libdqlitepy._row import TYPE_CODE, Row
-from libdqlitepy._state import ConnectionState, state_of
-from libdqlitepy._statement import Parameters, sql_bytes
-from libdqlitepy._target import connect_arguments
-from libdqlitepy._turns import Level
-from libdqlitepy._values import PARSE_COLNAMES, PARSE_DECLTYPES, register_adapter
-from libdqlitepy._waiting import Request, interruptible, open_session, with_progress
+from libdqlitepy._sql.statement import Parameters
+from libdqlitepy._turns.grants import leave_ended_grants
+from libdqlitepy._turns.rules import SPARE
+from libdqlitepy._turns.scopes import Level
+from libdqlitepy._values import PARSE_COLNAMES, PARSE_DECLTYPES, Values, register_adapter
 from libdqlitepy.errors import (
     DatabaseError,
     DataError,
@@ -139,8 +134,6 @@ def TimestampFromTicks(ticks: float) -> datetime.datetime:  # noqa: N802
 # any type, so its type code is equal to each of them.
 STRING = BINARY = NUMBER = DATETIME = ROWID = TYPE_CODE
 
-Report = Callable[[int, int], object]
-
 
 def connect(
     node: AnyNode | None = None,
@@ -212,17 +205,14 @@ class Connection(BlockingConnection):
     """A session with a database. Threads that share it should write in transaction()."""
 
     def __init__(self, session: int, options: Options) -> None:
-        super().__init__(session, options)
+        super().__init__(session)
+        self._configure(options)
         self._waits: set[Request] = set()
 
     @property
     def leader(self) -> str:
         """The address of the node that runs the statements."""
-        return self._locked(self._leader, purpose="fetch")
-
-    def _leader(self) -> str:
-        self._buffer_rows()
-        return text_from(lib.dqlitepy_session_leader, self._open())
+        return self._locked(lambda: complete(self._leader), purpose="fetch")
 
     def cursor(self) -> Cursor:
         """Returns a new cursor."""
@@ -235,7 +225,8 @@ class Connection(BlockingConnection):
         if type(self) is not Connection:
             return self.cursor().execute(sql, parameters)
         cursor = Cursor(self)
-        self._locked(cursor._execute, sql, parameters)
+        if self._locked(cursor._execute, (self, sql, parameters), sql) is SPARE:
+            complete(reads.execute, self, cursor, sql, parameters)
         return cursor
 
     def executemany(self, sql: str, sets: Iterable[Parameters]) -> Cursor:
@@ -252,48 +243,16 @@ class Connection(BlockingConnection):
         Without `foreign_keys` tables can be rebuilt: dropping one leaves the rows that refer to it alone. What refers to
         nothing is looked for at commit(), which refuses (IntegrityError) if there is more of it than at the begin.
         """
-        self._locked(self._begin, f"BEGIN {parse_mode(mode)}", foreign_keys)
+        self._locked(complete, (self._begin, parse_mode(mode), foreign_keys), purpose="change")
 
-    def _begin(self, sql: str, foreign_keys: bool) -> None:
-        self._turns.note_change(self._session)
-        if foreign_keys:
-            self._run(sql)
-        else:
-            self._begin_without_foreign_keys(sql)
-        self._want_transaction()
-
-    def _begin_without_foreign_keys(self, begin: str) -> None:
-        while True:
-            guard = self._ready(self._open())
-            if self.in_transaction:
-                raise ProgrammingError("foreign keys cannot be switched off inside a transaction")
-            self._orphans = {}
-            try:
-                if self._try_sql(guard, self._switch_foreign_keys(off=True)) and self._try_sql(guard, begin):
-                    self._orphans = self._ask(count_orphans())
-                    return
-            except BaseException:
-                self.rollback()
-                raise
-
-    def _ask(self, inquiry: Inquiry[T]) -> T:
-        cursor = self.cursor()
-        try:
-            query = next(inquiry)
-            while True:
-                try:
-                    cursor._execute(*query)
-                    rows = cursor._use(cursor._all_rows)
-                except Error as error:
-                    query = inquiry.throw(error)
-                else:
-                    query = inquiry.send(rows)
-        except StopIteration as end:
-            return cast("T", end.value)
+    def _rows_of(self, sql: str, parameters: Sequence[object]) -> list[Values]:
+        cursor = Cursor(self)
+        cursor._execute(self, sql, parameters)
+        return cursor._use(cursor._all_rows)
 
     def commit(self) -> None:
         """Commits the transaction, if one is open."""
-        self._locked(self._commit, purpose="commit")
+        self._locked(next, (self._commit(), None), purpose="commit")  # as `complete`, but cheaper
 
     def _commit_for_autocommit(self) -> None:
         # A pool resets the mode of each connection that it takes back, also from work that may no longer commit.
@@ -302,11 +261,8 @@ class Connection(BlockingConnection):
 
     def rollback(self) -> None:
         """Rolls the transaction back, if one is open."""
-        self._locked(self._rollback_own, purpose="rollback")
-
-    def _rollback_own(self) -> None:
-        if may_roll_back(self):
-            self._rollback()
+        self._turns.forget_losses()
+        self._locked(complete, (self._rollback_own,), purpose="rollback")
 
     def reset(self) -> None:
         """Rolls back, and discards all state that SQL has left (docs/using/pools.md). Since 0.6.0."""
@@ -314,50 +270,39 @@ class Connection(BlockingConnection):
 
     def state(self) -> ConnectionState:
         """Reports the state that statements have left, without a round trip. Since 0.6.0."""
-        return self._locked(self._state)
-
-    def _state(self) -> ConnectionState:
-        self._buffer_rows()
-        return state_of(self._open())
+        return self._locked(lambda: complete(self._state))
 
     def resume(self, saved: str) -> None:
         """Resets the connection, and continues the one with this `state().saved` as after a lost leader. Since 0.6.0."""
-        self._locked(self._resume, saved)
-
-    def _resume(self, saved: str) -> None:
-        if not may_roll_back(self):
-            refuse_late_work(self)
-        self._send_early()
-        self._buffer_rows()
-        self._turns.note_rollback()
-        self._resume_session(saved)
-        self._end_watch(by_rollback=True)
+        self._turns.forget_losses()
+        self._locked(complete, (self._resume, saved))
 
     def transaction(self, *, read_only: bool = False) -> AbstractContextManager[Transaction]:
         """`with db.transaction() as tx:` takes the write lock, and commits at its end or rolls back. Since 0.8.0.
 
         Calls on `tx` from any thread belong to the transaction, and so do calls on this connection from the block's context.
-        All others wait, and raise RetryError after their timeout. Inside another transaction() or run_transaction it is a
-        savepoint; any other open transaction of the caller is a ProgrammingError. With `read_only` it takes no write lock, and
-        reads one state of the database, from this host's copy if the read mode allows that.
+        Other callers' queries see the latest commit. Their other calls wait, and raise RetryError after their timeout. Inside
+        another transaction() or run_transaction it is a savepoint; the caller's uncommitted changes are a ProgrammingError.
+        With `read_only` it keeps nobody waiting, and reads one state of the database, from this host's copy if the read mode
+        allows that.
         """
         return self._transaction(None, read_only)
 
     @contextmanager
     def _transaction(self, outer: Level | None, read_only: bool) -> Iterator[Transaction]:
         """As a generator, it also rolls back if a KeyboardInterrupt has kept __exit__ from running."""
-        level = Level(self._turns.scope(outer), read_only=read_only)
+        level = self._new_level(outer, read_only, sys._getframe().f_back)
         try:
             try:
-                self._locked(self._begin_level, level, level=outer, purpose="begin")
+                complete(self._enter_level, level, outer)
                 yield Transaction(self, level)
-                self._locked(self._commit_level, level, level=level)
+                complete(self._finish_level, level)
             except BaseException:
-                self._abandon(level)
+                complete(self._abandon, level)
                 raise
         finally:
-            if not level.is_left:
-                self._abandon(level)
+            if not level.is_left or (level.snapshot and not level.snapshot.levels):
+                complete(self._abandon, level)
 
     def run_transaction(self, function: Callable[[Connection], T], *, timeout: float = 30) -> T:
         """Runs function(connection) in a transaction that begins IMMEDIATE, commits, and returns the function's result.
@@ -366,50 +311,32 @@ class Connection(BlockingConnection):
         must not commit, and must have no other effects that may not happen twice. Any other exception rolls back and is raised.
         A transaction that interrupt(), an operator or a limit has ended is not repeated.
         """
-        return self._locked(lambda: self._repeat_transaction(function, timeout), purpose="begin")
+        stops: list[StopIteration] = []
 
-    def _repeat_transaction(self, function: Callable[[Connection], T], timeout: float) -> T:
-        self._send_early()
-        refuse_open_transaction(self.in_transaction)
-        repeats = Repeats(timeout)
-        while True:
+        def attempt(connection: Connection) -> T:
             try:
-                self._repeats = repeats
-                with self:
-                    self._ensure_transaction("IMMEDIATE")
-                    self._turns.claim(self._turns.scope())
-                    self._want_transaction()
-                    return function(self)
-            except TransactionLostError:
-                if not repeats.allows_another():
-                    raise
-            except BaseException:
-                if self._session:
-                    self.rollback()  # a signal handler may have raised before __exit__ began
+                return function(connection)
+            except StopIteration as stop:  # as from next(cursor). A generator turns it into a RuntimeError
+                stops.append(stop)
                 raise
-            finally:
-                self._repeats = None
+
+        try:
+            return cast("T", self._locked(complete, (self._repeat_transaction, attempt, timeout), purpose="begin"))
+        except RuntimeError:
+            if not stops:
+                raise
+        raise stops.pop()
 
     def describe(self, sql: str) -> StatementInfo:
         """Returns the columns of a statement, and whether it only reads, without running it."""
-        return self._locked(self._describe, sql)
-
-    def _describe(self, sql: str) -> StatementInfo:
-        statement = self._prepare(sql)
-        return describe(statement.handle) if statement else StatementInfo([], read_only=True)
+        return self._locked(lambda: complete(self._describe, sql))
 
     def restrict(self, restriction: str) -> None:
         """Limits all later SQL to the connection's database ("own_database"), or to reading it ("read_only").
 
         Call it right after connect(). Nothing can loosen the restriction; see docs/using/restrictions.md. Since 0.6.0.
         """
-        self._locked(self._restrict, restriction)
-
-    def _restrict(self, restriction: str) -> None:
-        self._ready(self._open(), only_reads=True)
-        restrict(self._open(), restriction)
-        self._restrictions.add(restriction)
-        self._arguments = None
+        self._locked(complete, (self._restrict, restriction))
 
     def hold_lease(
         self, name: str, *, seconds: float = 10, holder: str | None = None, timeout: float | None = None
@@ -431,7 +358,7 @@ class Connection(BlockingConnection):
 
     def set_lease(self, lease: BaseLease | None) -> None:
         """Fences this connection with the present grant of another connection's lease; None removes the fence."""
-        self._locked(self._set_lease, lease)
+        self._locked(complete, (self._set_lease, lease))
         leave_ended_grants(self)
 
     def database_version(self) -> int:
@@ -471,7 +398,7 @@ class Connection(BlockingConnection):
 
     def dump(self, path: str | os.PathLike[str], progress: Report | None = None) -> None:
         """Writes a copy of the database as a SQLite file. progress(done, total) ends it by returning something true."""
-        self._copy(lib.dqlitepy_session_dump, progress, text(path, "the path"))
+        complete(self._copy, copies.dump(path), progress)
 
     def restore(
         self,
@@ -488,34 +415,15 @@ class Connection(BlockingConnection):
         use file mode, a file above 480 MiB replaces it only with `empty_first`: other connections then see an empty database
         until the restore is done.
         """
-        copy = None if safety_copy is None else text(safety_copy, "the safety copy")
-        flags = bool(replace) | bool(empty_first) << 1
-        self._copy(lib.dqlitepy_session_restore, progress, text(path, "the path"), flags, copy)
+        complete(self._copy, copies.restore(path, replace, safety_copy, empty_first), progress)
 
     def load_file(self, path: str | os.PathLike[str], progress: Report | None = None) -> None:
         """Adds the tables of a SQLite file to a database that has nothing of the same names."""
-        self._copy(lib.dqlitepy_session_load_file, progress, text(path, "the path"))
+        complete(self._copy, copies.load_file(path), progress)
 
     def load_script(self, script: str, progress: Report | None = None) -> None:
         """Runs a script of any size, such as sqlite3's .dump writes it, in transactions of bounded size."""
-        sql = sql_bytes(script)
-        self._copy(lib.dqlitepy_session_load_script, progress, sql, len(sql))
-
-    def _copy(self, function: Callable[..., int], progress: Report | None, *arguments: object) -> None:
-        def stop() -> None:
-            lib.dqlitepy_session_interrupt(self._session)
-
-        def call(report: object) -> int:
-            return function(self._open(), *arguments, report, None)
-
-        def copy() -> None:
-            self._ready(self._open(), only_reads=function is lib.dqlitepy_session_dump)
-            if progress:
-                with_progress(call, progress, stop)  # the function expects the caller's thread, and lets signal handlers run
-            else:
-                interruptible(lambda: check(call(Progress())), stop)
-
-        self._locked(copy)
+        complete(self._copy, copies.load_script(script), progress)
 
     def close(self) -> None:
         """Closes the connection; an open transaction is rolled back. Calls of other threads on it end.
@@ -528,40 +436,12 @@ class Connection(BlockingConnection):
 
     def __enter__(self) -> Connection:
         """Begins a block, which takes turns with those of other threads. Inside transaction() it is a savepoint."""
-        if level := self._turns.enter_block(sys._getframe().f_back):
-            try:
-                self._locked(self._begin_level, level, purpose="begin")
-            except BaseException:
-                self._abandon(level)
-                raise
+        complete(self._enter_block, sys._getframe().f_back)
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         """Commits; rolls back after an exception, also one of the commit. The connection stays open, as in sqlite3."""
-        scope, has_failed, is_abandoned = self._turns.ending_block(sys._getframe().f_back), True, True
-        if isinstance(scope, Level):
-            try:
-                if kind is None:
-                    self._locked(self._commit_level, scope, level=scope)
-                    has_failed = False
-            finally:
-                if has_failed:
-                    self._abandon(scope)
-            return
-        try:
-            if kind is None:
-                self.commit()
-            else:
-                self.rollback()
-            has_failed, is_abandoned = kind is not None, False
-        except BaseException:
-            with suppress(Error):  # it would hide an unknown outcome
-                self.rollback()
-                is_abandoned = False
-            raise
-        finally:
-            if scope:
-                self._turns.leave(scope, has_failed=has_failed, is_abandoned=is_abandoned)
+        complete(self._exit_block, sys._getframe().f_back, kind is not None)
 
 
 class Transaction:
@@ -626,7 +506,10 @@ class Cursor(BlockingCursor):
 
     def execute(self, sql: str, parameters: Parameters = ()) -> Cursor:
         """Runs one statement. The parameters are a sequence for `?`, or a mapping for `:name`."""
-        self.connection._locked(self._execute, sql, parameters, level=self._level)
+        if self._source is not (connection := self.connection):
+            self._leave_source()
+        if connection._locked(self._execute, (connection, sql, parameters), sql, self._level) is SPARE:
+            complete(reads.execute, connection, self, sql, parameters)
         return self
 
     def executemany(self, sql: str, sets: Iterable[Parameters]) -> Cursor:
@@ -634,12 +517,16 @@ class Cursor(BlockingCursor):
 
         If the connection is used while an iterator is read, the sets so far are run first, and stay if a later one fails.
         """
-        self.connection._locked(self._execute_many, sql, sets, level=self._level)
+        if self._source is not self.connection:
+            self._leave_source()
+        self.connection._locked(self._execute_many, (sql, sets), level=self._level, purpose="change")
         return self
 
     def executescript(self, script: str) -> Cursor:
         """As executescript() of the connection."""
-        self.connection._locked(self._execute_script, script, level=self._level)
+        if self._source is not self.connection:
+            self._leave_source()
+        self.connection._locked(self._execute_script, (script,), level=self._level, purpose="change")
         return self
 
     def fetchone(self) -> Any:
@@ -655,7 +542,7 @@ class Cursor(BlockingCursor):
 
     def fetchall(self) -> list[Any]:
         """Returns the remaining rows."""
-        return self._convert_all(self.connection._locked(self._use, self._all_rows, purpose="fetch"))
+        return self._convert_all(self._source._locked(self._use, (self._all_rows,), purpose="fetch", reader=self))
 
     def __iter__(self) -> Iterator[Any]:
         return self
@@ -667,7 +554,7 @@ class Cursor(BlockingCursor):
             row = self._fetched.popleft() if self._fetched and not self._is_in_use else None
         except IndexError:  # a nested call or another thread was faster
             row = None
-        if row is None and (row := self.connection._locked(self._use, self._next_row, purpose="fetch")) is None:
+        if row is None and (row := self._source._locked(self._use, (self._next_row,), purpose="fetch", reader=self)) is None:
             raise StopIteration
         is_plain = self.row_factory is None and self.connection.text_factory is str and not self._conversions
         return row if is_plain else self._convert(row)
@@ -675,7 +562,7 @@ class Cursor(BlockingCursor):
     def close(self) -> None:
         """Closes the cursor, and discards its unread rows."""
         if self._is_in_use or self._closer or self._rows or self._spool:
-            self.connection._locked(self._use, self._close, purpose="fetch")
+            self._source._locked(self._use, (self._close,), purpose="fetch", reader=self)
         else:
             self._discard()
 

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 # The library's codes, as include/dqlitepy.h describes them.
 OK, NOMEM, INVALID, NOTFOUND, MISUSE, NOLEADER, SHUTDOWN, STOPPED, INTERNAL = range(9)
 TIMEOUT, UNKNOWN, RETRY, TRANSACTION_LOST, INTERRUPTED, FULL, SETTINGS_LOST, STALE, LEASE_LOST = range(100, 109)
 ROW, DONE, MORE = 200, 201, 202
 SQL = 1000
+
+_sqlite_code_name: Callable[[int], str] = str  # replaced by _library, which imports this module
 
 
 class Warning(Exception):  # noqa: A001 (PEP 249 names it so)
@@ -35,9 +39,7 @@ class Error(Exception):
     @property
     def sqlite_errorname(self) -> str | None:
         """The name of `sqlite_errorcode`, such as "SQLITE_CONSTRAINT_UNIQUE"; None if that is 0."""
-        from libdqlitepy._library import sqlite_code_name  # noqa: PLC0415 (that module imports this one)
-
-        return sqlite_code_name(self.sqlite_errorcode) if self.sqlite_errorcode else None
+        return _sqlite_code_name(self.sqlite_errorcode) if self.sqlite_errorcode else None
 
     @property
     def outcome_unknown(self) -> bool:

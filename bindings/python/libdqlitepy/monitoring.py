@@ -14,11 +14,11 @@ from ctypes import byref, c_char_p, c_int, c_void_p
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any
 
-from libdqlitepy._closer import Closer
+from libdqlitepy._binding.closer import Closer
 from libdqlitepy._library import check, lib, taken
 
 if TYPE_CHECKING:
-    import logging  # its import has the effect that _closer.py describes, from Python 3.12 on
+    import logging  # its import has the effect that closer.py describes, from Python 3.12 on
 
 _LEVELS = {1: 10, 2: 20, 3: 30, 4: 40}  # DEBUG, INFO, WARNING and ERROR
 _Callback = ctypes.CFUNCTYPE(None, c_void_p, c_int, c_char_p)
@@ -91,7 +91,7 @@ def log_to(logger: logging.Logger | None) -> None:
 @cache
 def _keep_logging_after_fork() -> None:
     """Has a forked child set the callback again, because the library begins without one there."""
-    # No Python function: the hook would keep this module alive at exit, with the effect that _closer.py describes.
+    # No Python function: the hook would keep this module alive at exit, with the effect that closer.py describes.
     os.register_at_fork(after_in_child=partial(lib.dqlitepy_set_log_callback, _address, None))
 
 

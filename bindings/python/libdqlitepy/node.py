@@ -14,11 +14,11 @@ from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
 from libdqlitepy import errors
-from libdqlitepy._closer import Closer
+from libdqlitepy._binding.closer import Closer
+from libdqlitepy._binding.replay import replay_bytes
+from libdqlitepy._binding.waiting import interruptible
 from libdqlitepy._library import Handle, check, lib, text, text_from
-from libdqlitepy._replay import replay_bytes
-from libdqlitepy._statement import numbers_of
-from libdqlitepy._waiting import interruptible
+from libdqlitepy._sql.statement import numbers_of
 from libdqlitepy.sessions import SessionList, parse_sessions
 
 VOTER, STANDBY, SPARE = 0, 1, 2

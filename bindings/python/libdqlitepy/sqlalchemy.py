@@ -25,22 +25,22 @@ from sqlalchemy.pool import AsyncAdaptedQueuePool, Pool, QueuePool
 from sqlalchemy.util import asbool, await_only
 
 from libdqlitepy import aio, dbapi, errors
-from libdqlitepy._aio_queue import Queue
-from libdqlitepy._base import explain_unsupported
-from libdqlitepy._engine_lease import AsyncEngineLease, EngineLease, async_lease, lease
-from libdqlitepy._held_engine import AsyncHeldEngineLease, HeldEngineLease, async_hold_lease, hold_lease
-from libdqlitepy._inference import PoolName, check_out
-from libdqlitepy._joined_inserts import JoiningCompiler
-from libdqlitepy._statement import Kind, outer_tokens
-from libdqlitepy._target import Target
-from libdqlitepy._undecided import UndecidedWrite
-from libdqlitepy._url import host_address, refuse_drop_database
-from libdqlitepy._waiting import Request
+from libdqlitepy._binding.aio_queue import Queue
+from libdqlitepy._binding.waiting import Request
+from libdqlitepy._dialect.engine_lease import AsyncEngineLease, EngineLease, async_lease, lease
+from libdqlitepy._dialect.held_engine import AsyncHeldEngineLease, HeldEngineLease, async_hold_lease, hold_lease
+from libdqlitepy._dialect.joined_inserts import JoiningCompiler
+from libdqlitepy._dialect.undecided import UndecidedWrite
+from libdqlitepy._dialect.url import host_address, refuse_drop_database
+from libdqlitepy._driver.target import Target
+from libdqlitepy._driver.unsupported import explain_unsupported
+from libdqlitepy._sql.statement import Kind, outer_tokens
+from libdqlitepy._turns.grants import PoolName, check_out
 
 if TYPE_CHECKING:
     from sqlalchemy.engine import URL, Engine
 
-    from libdqlitepy._base import AnyNode
+    from libdqlitepy._driver.options import AnyNode
 
 __all__ = [
     "JSON",

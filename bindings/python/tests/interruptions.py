@@ -5,6 +5,9 @@ import sys
 from collections import Counter
 from contextlib import contextmanager
 
+# No signal handler runs at these. An exception would damage the interpreter's own stack, or at the last one skip `finally`.
+UNINTERRUPTED = ("PUSH_EXC_INFO", "POP_EXCEPT", "NOT_TAKEN")
+
 
 @contextmanager
 def at_bytecode(number, action):
@@ -18,8 +21,8 @@ def at_bytecode(number, action):
         if event == "opcode":
             place = (frame.f_code.co_name, frame.f_code.co_firstlineno, frame.f_lasti)
             visits[place] += 1
-            # Loops must not outweigh the rest. An exception at these two would damage the interpreter's own stack.
-            if visits[place] <= 3 and dis.opname[frame.f_code.co_code[frame.f_lasti]] not in ("PUSH_EXC_INFO", "POP_EXCEPT"):
+            # Loops must not outweigh the rest.
+            if visits[place] <= 3 and dis.opname[frame.f_code.co_code[frame.f_lasti]] not in UNINTERRUPTED:
                 counted.append(place)
                 if len(counted) == number:
                     action()

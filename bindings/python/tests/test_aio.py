@@ -177,3 +177,21 @@ def test_another_loop_takes_over_before_the_first_one_has_run_again(node, databa
                 assert await connection.execute_fetchall("SELECT 3") == [(3,)]
 
     asyncio.run(main())
+
+
+def test_copies_and_the_leader(node, database, tmp_path):
+    async def main():
+        async with aio.connect(node, database) as first, aio.connect(node, f"copy-{database}") as second:
+            await first.load_script("CREATE TABLE t (a); INSERT INTO t VALUES (1)")
+            await first.dump(tmp_path / "file", lambda *report: reports.append(report))
+            await second.load_file(tmp_path / "file")
+            endless = "WITH RECURSIVE n(i) AS (SELECT 0 UNION ALL SELECT i FROM n) INSERT INTO t SELECT count(*) FROM n"
+            with pytest.raises(asyncio.TimeoutError):
+                await asyncio.wait_for(second.load_script(endless), 0.05)
+            await first.executescript("DELETE FROM t")
+            await first.restore(tmp_path / "file", replace=True)
+            return await first.leader(), [await it.execute_fetchall("SELECT a FROM t") for it in (first, second)]
+
+    reports = []
+    assert (asyncio.run(main()), bool(reports)) == ((node.address, [[(1,)]] * 2), True)
+    assert [name for name in dir(db.Connection) if name[0] != "_" and not hasattr(aio.Connection, name)] == []

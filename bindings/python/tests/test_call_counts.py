@@ -28,7 +28,7 @@ def calls_of_driver():
     calls = []
 
     def note(frame, event, _):
-        if event == "call" and frame.f_globals.get("__package__") == "libdqlitepy":
+        if event == "call" and frame.f_globals["__name__"].startswith("libdqlitepy"):
             calls.append(frame.f_code.co_name)
 
     gc.disable()  # the garbage of other tests may have finalizers

@@ -17,7 +17,7 @@ from sqlalchemy.sql.compiler import InsertmanyvaluesSentinelOpts
 from support import run_python
 from support.seeds import chosen_seed
 
-from libdqlitepy import _joined_inserts
+from libdqlitepy._dialect import joined_inserts as _joined_inserts
 
 MODELS = int(os.environ.get("DQLITEPY_TEST_MODELS", "12"))
 VALUES = [None, 0, -7, 2**62, 1.0, 2.5, "", "12", "1.0", "it's (?), é", b"\0\xff"]

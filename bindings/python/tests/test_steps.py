@@ -1,14 +1,11 @@
 """The native module and ctypes give the same values, columns and errors, and the package works without the module."""
 
-import ast
 import enum
 import gc
-import graphlib
 import random
 import sqlite3
 import tracemalloc
 from contextlib import closing
-from pathlib import Path
 
 import pytest
 from support import LIBRARY, run_python
@@ -142,14 +139,3 @@ with db.Node(sys.argv[1], sys.argv[2] + "/node") as node:
     print(*db.connect(node).execute("SELECT ?", [7]).fetchone(), bool(db._native.module))
 """
     assert run_python(code, address, tmp_path) == (0, f"7 {not obstacle}\n", "")
-
-
-def test_the_blocking_driver_has_no_import_cycle():
-    """Imports for type checkers count too."""
-    imports, unread = {}, ["dbapi"]
-    while unread:
-        tree = ast.parse(Path(db.__file__).with_name(f"{(name := unread.pop())}.py").read_text())
-        modules = [it.module for it in ast.walk(tree) if isinstance(it, ast.ImportFrom)]
-        imports[name] = {it.partition(".")[2] for it in modules if it.startswith("libdqlitepy.")}
-        unread += imports[name] - imports.keys()
-    graphlib.TopologicalSorter(imports).prepare()

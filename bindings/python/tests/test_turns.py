@@ -3,79 +3,26 @@
 import asyncio
 import gc
 import itertools
+import re
 import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, nullcontext, suppress
+from contextlib import ExitStack, nullcontext, suppress
 from contextvars import Context, copy_context
+from functools import partial
 
 import pytest
+import shared_connections
 from interruptions import at_bytecode, press_ctrl_c
+from shared_connections import INSERT, is_locked, queued, stored, write, write_async
 from sqlalchemy import column, create_engine, select, table
 from sqlalchemy.ext.asyncio import create_async_engine
-from support import free_address, run_python, wait_until
+from support import ROOT, free_address, run_python, wait_until
 from web_servers import needs_uvicorn
 
 import libdqlitepy as db
 from libdqlitepy import _turns, aio
 
-INSERT = "INSERT INTO t VALUES (?)"
-
-
-@pytest.fixture(autouse=True)
-def other(node, database, monkeypatch):
-    monkeypatch.setattr(_turns, "PATIENCE_S", 600)
-    with closing(db.connect(node, database, autocommit=True, busy_timeout=0)) as other:
-        other.execute("CREATE TABLE t (a NOT NULL)")
-        yield other
-
-
-@pytest.fixture
-def pool():
-    with ThreadPoolExecutor(8) as pool:
-        yield pool
-
-
-@pytest.fixture
-def run(node, database):
-    async def main(work):
-        async with aio.connect(node, database) as shared:
-            return await work(shared)
-
-    return lambda work: asyncio.run(main(work))
-
-
-def stored(other):
-    return [a for (a,) in other.execute("SELECT a FROM t ORDER BY rowid")]
-
-
-def is_locked(other):
-    try:
-        other.executescript("BEGIN IMMEDIATE; ROLLBACK")
-    except db.OperationalError as error:
-        return error.sqlite_errorname == "SQLITE_BUSY"
-    return False
-
-
-def write(block, *values, then=lambda: None):
-    """The value None fails."""
-    with block as it:
-        for value in values:
-            it.execute(INSERT, [value])
-        then()
-
-
-async def write_async(block, *values):
-    async with block as it:
-        for value in values:
-            await it.execute(INSERT, [value])
-
-
-def queued(connection, pool, *call):
-    count = len(connection._turns.waiters)
-    future = pool.submit(*call)
-    wait_until(lambda: len(connection._turns.waiters) > count)
-    return future
+other, pool, run = shared_connections.other, shared_connections.pool, shared_connections.run  # fixtures
 
 
 # -- blocks
@@ -90,11 +37,15 @@ def test_blocks_wait_and_other_calls_do_not(connection, other, pool):
 
 
 def test_a_block_that_waits_for_its_threads_is_taken_over_with_a_warning(connection, other, pool, monkeypatch):
+    def fail_in(context):
+        pool.submit(context.run, write, connection, None).exception()
+
     monkeypatch.setattr(_turns, "PATIENCE_S", 0.05)
     with pytest.warns(RuntimeWarning, match="taken over"):
         write(connection, 1, then=lambda: pool.submit(write, connection, 2).result())
     with pytest.warns(RuntimeWarning, match="taken over"), pytest.raises(db.OperationalError, match="rolled this block"):
-        write(connection, 3, then=lambda: pool.submit(write, connection, None).exception())
+        # Free-threaded Python records warnings by their context.
+        write(connection, 3, then=partial(fail_in, copy_context()))
     assert stored(other) == [1, 2]
 
 
@@ -125,9 +76,10 @@ def test_an_owner_that_encloses_blocks_or_needs_their_thread_is_not_awaited(conn
 
 def test_busy_readers_do_not_prevent_a_takeover(other, run, monkeypatch):
     async def work(shared):
+        outside = copy_context()
         async with shared:
             await shared.execute(INSERT, [1])
-            waiting = Context().run(asyncio.create_task, write_async(shared, 2))
+            waiting = outside.run(asyncio.create_task, write_async(shared, 2))
             await Context().run(asyncio.create_task, read(shared, waiting))
             await waiting
 
@@ -140,8 +92,7 @@ def test_busy_readers_do_not_prevent_a_takeover(other, run, monkeypatch):
 
     ticks = []
     db.register_adapter(SlowValue, ticks.append)
-    for module in (_turns, aio):
-        monkeypatch.setattr(module, "monotonic", lambda: len(ticks))
+    monkeypatch.setattr(_turns, "monotonic", lambda: len(ticks))
     monkeypatch.setattr(_turns, "PATIENCE_S", 3)
     with pytest.warns(RuntimeWarning, match="taken over"):
         run(work)
@@ -178,7 +129,7 @@ def test_a_block_fails_with_the_transaction_of_a_closed_generator(connection, ot
 
     connection.autocommit = True
     next(generator := suspended_in(connection.transaction()))
-    with pytest.raises(db.OperationalError, match="has ended"):
+    with pytest.warns(RuntimeWarning, match="generator"), pytest.raises(db.OperationalError, match="has ended"):
         work()
     write(connection.transaction(), 3)
     assert stored(other) == [3]
@@ -259,7 +210,7 @@ def test_each_form_nests_by_a_savepoint(connection, other, autocommit):
 def test_others_wait_until_their_timeout_and_take_nothing_over(connection, other, pool, monkeypatch):
     monkeypatch.setattr(_turns, "PATIENCE_S", 0)
     connection._timeout = 0.05  # of the driver's waits alone
-    calls = [(stored, connection), (connection.commit,), (connection.rollback,), (connection.reset,), (write, connection, 9)]
+    calls = [(connection.state,), (connection.commit,), (connection.rollback,), (connection.reset,), (write, connection, 9)]
     with connection.transaction() as tx:
         pool.submit(tx.execute, INSERT, [1]).result()
         for call in [*calls, (write, connection.transaction(), 9), (connection.run_transaction, stored)]:
@@ -303,11 +254,16 @@ def test_a_transaction_cannot_be_committed_in_part(connection, other):
     assert (stored(other), is_locked(other)) == ([], False)
 
 
+def test_run_transaction_passes_on_the_end_of_a_cursor(connection):
+    with pytest.raises(StopIteration):
+        connection.run_transaction(lambda it: next(it.execute("SELECT a FROM t")))
+
+
 def test_closing_ends_the_waits(node, database, pool):
     connection, waiting = db.connect(node, database), []
 
     def close():
-        waiting.append(queued(connection, pool, stored, connection))
+        waiting.append(queued(connection, pool, connection.execute, INSERT, [9]))
         connection.close()
         assert "closed" in str(waiting[0].exception())
 
@@ -429,10 +385,9 @@ def test_the_wait_for_a_running_statement_counts_towards_the_timeout(run, monkey
     async def work(shared):
         async with shared.transaction() as tx:
             running = asyncio.create_task(tx.execute(INSERT, [1]))
-            waiting = Context().run(asyncio.create_task, shared.execute("SELECT 1"))
+            waiting = Context().run(asyncio.create_task, shared.execute(INSERT, [9]))
             await asyncio.sleep(0)
-            for module in (_turns, aio):
-                monkeypatch.setattr(module, "monotonic", lambda: time.monotonic() + 60)
+            monkeypatch.setattr(_turns, "monotonic", lambda: time.monotonic() + 60)
             await running
             await tx.execute("SELECT 1")
         with pytest.raises(db.RetryError):
@@ -452,7 +407,7 @@ def test_without_a_leader_the_timeouts_of_a_queue_do_not_add_up():
 def test_the_blocking_driver_does_not_wait_for_a_task_of_its_thread(connection):
     async def main():
         with connection.transaction(), pytest.raises(db.RetryError, match=r"libdqlitepy\.aio"):
-            Context().run(stored, connection)
+            Context().run(connection.execute, INSERT, [9])
 
     asyncio.run(main())
 
@@ -480,48 +435,44 @@ def test_ctrl_c_leaves_all_or_nothing_and_a_free_connection(connection, other, p
             break
 
 
-# -- known faults
+# -- work that outlives its block
 
 
-def known_fault(raises):
-    return pytest.mark.xfail(strict=True, raises=raises, reason="docs/reference/known-faults.md")
-
-
-@pytest.mark.parametrize(
-    "case",
-    [
-        pytest.param("part of a block", marks=known_fault(AssertionError)),
-        pytest.param("independent", marks=known_fault(db.ProgrammingError)),
-        "empty context",
-    ],
-)
+@pytest.mark.parametrize("case", ["part of a block", "own block", "independent", "empty context"])
 def test_a_task_outlives_a_failure(other, run, case):
     async def late(shared, has_ended):
         await has_ended.wait()
-        await write_async(shared, 1)
+        await write_async(nullcontext(shared) if case == "part of a block" else shared, 1)
 
     async def work(shared):
         has_ended, context = asyncio.Event(), Context if case == "empty context" else copy_context
         with suppress(ZeroDivisionError):
-            async with shared if case == "part of a block" else shared.transaction():
-                task = context().run(asyncio.create_task, late(shared, has_ended))
+            async with shared if "block" in case else shared.transaction():
+                start = partial(context().run, asyncio.create_task, late(shared, has_ended))
+                task = None if case == "independent" else start()  # a scheduler's timer starts its job later
                 raise ZeroDivisionError
         has_ended.set()
-        await task
+        with pytest.raises(db.ProgrammingError) if case == "part of a block" else nullcontext():
+            await (task or start())
 
     run(work)
     assert stored(other) == ([] if case == "part of a block" else [1])
 
 
-@known_fault(AssertionError)
 def test_a_loop_writes_inside_the_transaction_of_its_generator(connection, other):
-    for _ in suspended_in(connection.transaction()):
-        write(connection.transaction(), 1)
-        break
-    assert stored(other) == [1]
+    def loop():
+        for _ in suspended_in(connection.transaction()):
+            write(connection.transaction(), 1)
+            break
+
+    with pytest.warns(RuntimeWarning, match="generator"):
+        loop()
+    with pytest.raises(db.OperationalError, match="generator"):
+        stored(connection)
+    write(connection.transaction(), 2)
+    assert stored(other) == [2]
 
 
-@known_fault(AssertionError)
 def test_a_generator_with_an_exit_stack_is_collected_in_another_block(connection, other, pool):
     def rows():
         with ExitStack() as stack:
@@ -536,13 +487,12 @@ def test_a_generator_with_an_exit_stack_is_collected_in_another_block(connection
 
 
 @needs_uvicorn
-@pytest.mark.parametrize("place", ["handler", pytest.param("dependency", marks=known_fault(db.RetryError))])
+@pytest.mark.parametrize("place", ["handler", "dependency"])
 def test_more_requests_than_fastapi_has_threads(connection, other, place):
     import fastapi  # noqa: PLC0415 (not every environment has it)
 
-    def transaction():
-        with connection.transaction() as tx:
-            yield tx
+    manual, recipe = (ROOT / "docs/using/shared-connections.md").read_text(), {"db": connection}
+    exec(re.search(r"```py\w*\n(import asyncio\s+from fastapi.*?)```", manual, re.DOTALL)[1], recipe)
 
     async def main():
         request = {"type": "http", "method": "GET", "path": f"/{place}", "query_string": b"", "headers": []}
@@ -550,11 +500,9 @@ def test_more_requests_than_fastapi_has_threads(connection, other, place):
         for error in filter(None, await asyncio.gather(*calls, return_exceptions=True)):
             raise error
 
-    app, dependency = fastapi.FastAPI(), fastapi.Depends(transaction, scope="function")
+    app, dependency = fastapi.FastAPI(), recipe["TX"]
     app.get("/handler")(lambda: write(connection.transaction(), 1))
     app.get("/dependency")(lambda tx=dependency: tx.execute(INSERT, [1]).rowcount)
-    if place == "dependency":
-        connection._timeout = 1
     asyncio.run(main())
     assert stored(other) == [1] * 60
 

@@ -9,12 +9,13 @@ import re
 import textwrap
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
+from contextvars import Context
 from pathlib import Path
 
 import pytest
 from support import ROOT, free_address, wait_until
 from support.seeds import chosen_seed
-from turns_model import SCHEMA, Request, check
+from turns_model import SCHEMA, Request, RoughRequest, check
 from web_servers import UVICORN, WebServer, needs_uvicorn
 
 import libdqlitepy as db
@@ -95,6 +96,38 @@ def test_tasks(three, options):
         async with aio.connect(**options) as shared, shared:
             await asyncio.gather(*(client(shared, first) for first in range(CLIENTS)))
 
+    with failovers(three) as (told, numbers):
+        asyncio.run(main())
+
+
+def test_threads_that_leave_things_behind(three, monkeypatch):
+    def ask(number):
+        request = RoughRequest(SEED, number, litters[number % CLIENTS])
+        try:
+            request.run(shared, helpers)
+        except Exception as error:
+            return request.outcome(error)
+        return request.outcome()
+
+    monkeypatch.setattr(_turns, "PATIENCE_S", 600)
+    litters = [[] for _ in range(CLIENTS)]
+    with closing(db.open("app.db", cluster=three.addresses)) as shared, ThreadPoolExecutor(2) as helpers:
+        in_threads(three, ask)
+
+
+def test_tasks_that_leave_things_behind(three, monkeypatch):
+    async def client(shared, first):
+        socket, litter = Context(), []
+        for number in numbers(first):
+            request = RoughRequest(SEED, number, litter)
+            (error,) = await socket.run(asyncio.gather, request.run_async(shared), return_exceptions=True)
+            told[number], socket = request.outcome(error), request.leaked or socket
+
+    async def main():
+        async with aio.open("app.db", cluster=three.addresses) as shared:
+            await asyncio.gather(*(client(shared, first) for first in range(CLIENTS)))
+
+    monkeypatch.setattr(_turns, "PATIENCE_S", 600)
     with failovers(three) as (told, numbers):
         asyncio.run(main())
 

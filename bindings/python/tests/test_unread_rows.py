@@ -27,7 +27,7 @@ def test_threads_drop_unfinished_cursors(connection, in_transaction):
 def test_a_loop_fails_if_another_thread_closes_while_it_waits(node, database, closed):
     connection, is_waiting = db.connect(node, database), threading.Event()
     wait_for_lock = connection._wait_for_lock
-    connection._wait_for_lock = lambda: (is_waiting.set(), wait_for_lock())
+    connection._wait_for_lock = lambda *limits: is_waiting.set() or wait_for_lock(*limits)
     cursor = connection.execute(ROWS, [100])
     with ThreadPoolExecutor(1) as thread, connection._lock:
         loop = thread.submit(list, cursor)

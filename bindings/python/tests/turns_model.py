@@ -4,13 +4,15 @@ import asyncio
 import random
 import time
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from contextvars import Context
+from contextvars import Context, copy_context
 
 import libdqlitepy
 
 SCHEMA = "CREATE TABLE part (request NOT NULL); CREATE TABLE counter AS SELECT 0 AS n"
 INSERT = "INSERT INTO part VALUES (?)"
+PARTS = "SELECT * FROM part WHERE request = ?"
 FORMS = ["block", "block", "transaction", "transaction", "run_transaction", "read_only"]
 FAULTS = ["at once", "constraint", "rollback", "exception", "cancelled", *[None] * 7]
 FAILING = {
@@ -152,3 +154,78 @@ def check(db, told, elections):
     assert db.execute("SELECT n FROM counter").fetchall() == [(len(parts),)]
     assert outcomes["lost"] <= elections, outcomes
     assert min(outcomes["stored"], outcomes["failed"]) > 0, outcomes
+
+
+class RoughRequest(Request):
+    """Also leaves things behind that must neither refuse nor delay others: `check` finds both, because a wait here times out.
+
+    `litter` belongs to its client, and keeps abandoned generators.
+    """
+
+    def __init__(self, seed, number, litter):
+        super().__init__(seed, number)
+        dice = random.Random(f"rough {seed} {number}")
+        self.fails_outside, self.abandons, self.has_stranger = (dice.random() < it for it in (0.05, 0.15, 0.3))
+        self.has_stranger &= self.form in ("transaction", "read_only")
+        self.litter, self.db, self.leaked, self.late_half = litter, None, None, None
+
+    def run(self, db, helpers=None):
+        self.db = db
+        if self.fails_outside:
+            with suppress(libdqlitepy.IntegrityError):
+                db.execute(FAILING["at once"])
+        if self.abandons:
+            self.litter[:] = [_download(db)]
+            next(self.litter[0])
+        return super().run(db, helpers)
+
+    def work(self, it, helpers=None):
+        super().work(it, helpers)
+        if self.has_stranger:
+            with ThreadPoolExecutor(1) as new_pool:  # its thread may inherit the context
+                assert new_pool.submit(self.db.execute, PARTS, [self.number]).result().fetchall() == []
+
+    async def run_async(self, db):
+        self.db = db
+        if self.fails_outside:
+            with suppress(libdqlitepy.IntegrityError):
+                await db.execute(FAILING["at once"])
+        if self.abandons:
+            while self.litter:
+                await self.litter.pop().aclose()
+            self.litter.append(_download_async(db))
+            await asyncio.ensure_future(anext(self.litter[0]))
+        try:
+            await super().run_async(db)
+        finally:
+            if self.late_half:
+                await self.late_half
+
+    async def work_async(self, it):
+        self.leaked = copy_context()  # as a server does that resumes reading its socket
+        try:
+            await super().work_async(it)
+        except PlannedError:
+            self.late_half = asyncio.ensure_future(self._write_late())
+            raise
+        if self.has_stranger:
+            assert await Context().run(asyncio.create_task, self.db.execute_fetchall(PARTS, [self.number])) == []
+
+    def outcome(self, error=None):
+        """No request depends on the lock of its failed statement, so that loss is no effect of an election."""
+        return repr(error) if "failed statement" in str(error) else super().outcome(error)
+
+    async def _write_late(self):
+        await asyncio.sleep(self.delay)
+        with suppress(libdqlitepy.ProgrammingError):
+            await asyncio.create_task(self.db.execute(INSERT, [self.number]))
+
+
+def _download(db):
+    with db.transaction(read_only=True) as tx:
+        yield tx.execute("SELECT * FROM part")
+
+
+async def _download_async(db):
+    async with db.transaction(read_only=True) as tx:
+        yield await tx.execute("SELECT * FROM part")

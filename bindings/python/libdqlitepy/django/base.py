@@ -22,7 +22,7 @@ from django.db.transaction import TransactionManagementError
 from django.db.utils import DatabaseErrorWrapper
 
 from libdqlitepy import register_vfs
-from libdqlitepy._inference import OUTSIDE_THE_BLOCK, Grant, ties
+from libdqlitepy._turns.grants import OUTSIDE_THE_BLOCK, Grant, ties
 from libdqlitepy.django.client import DatabaseClient
 from libdqlitepy.django.creation import DatabaseCreation
 from libdqlitepy.django.leases import LeaseLostError, grants_of

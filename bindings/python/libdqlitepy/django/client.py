@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from django.db.backends.sqlite3 import client
 
 from libdqlitepy import _library
-from libdqlitepy._extension import ENTRY_POINT
+from libdqlitepy._binding.extension import ENTRY_POINT
 
 
 class DatabaseClient(client.DatabaseClient):

@@ -17,10 +17,10 @@ from django.db.transaction import TransactionManagementError
 from django.utils.asyncio import async_unsafe
 
 from libdqlitepy import errors
-from libdqlitepy._candidate import Wait
-from libdqlitepy._inference import Grant, PoolName, caller, grants
-from libdqlitepy._lease import Lease
+from libdqlitepy._leases.candidate import Wait
+from libdqlitepy._leases.lease import Lease
 from libdqlitepy._library import lib
+from libdqlitepy._turns.grants import Grant, PoolName, caller, grants
 
 __all__ = ["LeaseLostError", "lease"]
 

@@ -1,0 +1,1 @@
+"""Wraps the library's handles, queues and settings. Nothing here knows connections or SQL."""

@@ -1,0 +1,1 @@
+"""Connections and cursors: what both drivers share, and each one's way of waiting."""

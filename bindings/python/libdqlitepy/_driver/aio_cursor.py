@@ -1,0 +1,163 @@
+"""Runs the statements of a cursor of asyncio, and reads their rows."""
+
+from __future__ import annotations
+
+import asyncio
+import weakref
+from collections.abc import Iterable
+from contextlib import AbstractAsyncContextManager, nullcontext
+from typing import Any
+
+from libdqlitepy import _steps, _turns, errors
+from libdqlitepy._driver.aio_connection import AsyncConnection
+from libdqlitepy._driver.cursor import BaseCursor
+from libdqlitepy._library import check, lib
+from libdqlitepy._sql.statement import Parameters, Statement
+from libdqlitepy._values import Values
+from libdqlitepy.errors import (
+    Error,
+)
+
+_LOOK_AGAIN_S = 0.002
+
+
+class AsyncCursor(BaseCursor):
+    """The parts of asyncio's cursor that use the session."""
+
+    connection: AsyncConnection
+    _source: AsyncConnection
+    _is_loading = False  # whether a request for more rows may be running
+
+    async def _execute(self, source: AsyncConnection, sql: str, parameters: Parameters) -> Any:
+        await self._reset(source)
+        if statement := await source._prepare(sql):
+            values = statement.values(parameters)
+            try:
+                await source._begin_for(statement)
+                check(_steps.bind(statement.handle, values))
+                if statement.kind.counts:
+                    result = await source._queue.request(lib.dqlitepy_queue_statement_exec, statement.handle)
+                    self._note_changes(statement, result.last_insert_id, result.rows_affected)
+                else:
+                    await self._query(statement)
+            except BaseException as error:
+                self._forget_result()
+                self._drop_rows()  # those of a change hold the write lock
+                if watch := source._watch:
+                    watch.note_failure(statement, error)
+                await source._note_failure(statement, error)
+                raise
+            source._note_statement(statement)
+
+    async def _execute_many(self, sql: str, sets: Iterable[Parameters]) -> None:
+        await self._reset(connection := self.connection)
+        if statement := await connection._prepare(sql):
+            batch = statement.all_values(sets)  # an iterator may reuse its row
+            try:
+                await connection._begin_for(statement)
+                statement.add_batch(batch)
+                result = await connection._queue.request(lib.dqlitepy_queue_statement_exec_batch, statement.handle)
+            except BaseException as error:
+                await connection._note_failure(statement, error)
+                raise
+            self.rowcount = result.rows_affected
+            connection._note_statement(statement)
+
+    async def _execute_script(self, script: str) -> None:
+        await self._reset(self.connection)
+        await self.connection._follow_grants()
+        self.connection._note_script(script)
+        await self.connection._run(script)
+
+    async def _rows_lock(self) -> AbstractAsyncContextManager[object]:
+        """Does not queue behind a call that may wait for the write lock. That call first moves the rows into the spool."""
+        source = self._source
+        lock = source._loop_lock()
+        while source._beginners and lock.locked() and self._rows.value:
+            await asyncio.sleep(_LOOK_AGAIN_S)
+        return lock if self._rows.value else nullcontext()
+
+    async def _leave_source(self) -> None:
+        async with await self._rows_lock():
+            self._forget_result()
+            self._drop_rows()
+
+    async def _query(self, statement: Statement) -> None:
+        queue = self._source._queue
+        self._source._reading = weakref.ref(self)
+        result = await queue.request(lib.dqlitepy_queue_statement_query, statement.handle, unwanted=queue.close_rows)
+        self._rows.value, self._closer, self._is_loading = result.handle, queue.closer_of(result.handle), False
+        self._describe(statement)
+        if not self.description:
+            await queue.request(lib.dqlitepy_queue_rows_close, self._detach_rows())
+        elif statement.kind.changes:
+            await self._buffer_all()
+            if self._failure:
+                raise self._failure
+            self._note_changes(statement, None, len(self._fetched))
+        else:
+            await self._fill()
+
+    async def _reset(self, source: AsyncConnection) -> None:
+        self._open()
+        self._forget_result()
+        self._drop_rows()
+        self._source = source
+        await source._make_ready()
+
+    async def _has_next(self) -> bool:
+        self._readable()
+        if not self._fetched and self._has_more():
+            async with await self._rows_lock():
+                await self._fill()
+        return self._has_row()
+
+    async def _fill(self) -> None:
+        """Waits for a row, the end or an error."""
+        while not self._fetched and self._has_more():
+            await self._fetch()
+        self._has_row()
+
+    async def _fetch(self, *, for_other: bool = False) -> None:
+        """Takes the next rows. A failure is raised when those rows are fetched, and not by whoever else needs the session.
+
+        `for_other` means that this task only needs the session, so its cancellation must not end the statement.
+        """
+        try:
+            is_pending = self._is_loading and (for_other or not self._spool)
+            code = errors.MORE if is_pending else self._take_page(for_other)
+            if code == errors.MORE:
+                self._is_loading, began = True, _turns.monotonic()
+                await self._source._queue.request(lib.dqlitepy_queue_rows_more, self._rows, runs_on=for_other)
+                self._is_loading = False
+                if (turns := self._source._turns).owner and not turns.running:
+                    turns.note_time(turns.scopes.current(), began)
+            elif code == errors.DONE:
+                check(_steps.close_rows(self._detach_rows()))
+        except Error as error:
+            self._failure = error
+            self._drop_rows()
+
+    async def _all_rows(self) -> list[Values]:
+        await self._buffer_all()
+        return self._all_values()
+
+    async def _buffer_all(self) -> None:
+        while self._has_more():
+            await self._fetch()
+
+    async def _spool_all(self) -> None:
+        while self._rows.value:
+            await self._fetch(for_other=True)
+
+    def _detach_rows(self) -> int:
+        """Returns the handle of the rows, which the caller has to close."""
+        if self._closer:
+            self._closer.disarm()
+        rows, self._rows.value = self._rows.value, 0
+        return rows
+
+    def _drop_rows(self) -> None:
+        self._rows.value = 0
+        if self._closer:
+            self._closer()

@@ -1,0 +1,243 @@
+"""Runs the statements of a blocking cursor, and reads their rows.
+
+A Python call costs about 2 % of a short query, so the usual path tests a condition before it calls a function that would do
+nothing. tests/test_call_counts.py counts the calls.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Any, TypeVar
+
+from libdqlitepy import _steps, _turns
+from libdqlitepy._binding.closer import Closer
+from libdqlitepy._driver.blocking import Batch, BlockingConnection, Reader, has_run
+from libdqlitepy._driver.cursor import BaseCursor
+from libdqlitepy._driver.procedures import complete
+from libdqlitepy._library import check, last_error
+from libdqlitepy._sql.inquiries import target_of
+from libdqlitepy._sql.statement import Parameters, Statement
+from libdqlitepy._values import Values, adapters
+from libdqlitepy.errors import DONE, NOTFOUND, ROW, Error, ProgrammingError
+
+T = TypeVar("T")
+
+_RECURSIVE = "recursive use of a cursor is not allowed: use another one, such as connection.execute()"
+
+
+class BlockingCursor(BaseCursor):
+    """The parts of the blocking cursor that run under the connection's lock."""
+
+    connection: BlockingConnection
+    _source: BlockingConnection
+
+    def _use(self, call: Callable[..., T], *arguments: object) -> T:
+        """Makes a call during which no nested one can change this cursor. The caller has the connection's lock."""
+        if self._is_in_use:
+            raise ProgrammingError(_RECURSIVE)
+        try:
+            try:
+                self._is_in_use = True
+                return call(*arguments)
+            finally:
+                self._is_in_use = False
+        finally:
+            self._is_in_use = False
+
+    def _execute(self, source: BlockingConnection, sql: str, parameters: Parameters) -> Any:
+        """Does what `_use` does, without the cost of passing on any number of arguments."""
+        if self._is_in_use:
+            raise ProgrammingError(_RECURSIVE)
+        try:
+            try:
+                self._is_in_use = True
+                self._run(source, sql, parameters)
+            finally:
+                self._is_in_use = False
+        finally:
+            self._is_in_use = False
+
+    def _run(self, connection: BlockingConnection, sql: str, parameters: Parameters) -> None:
+        if not self._is_new or not connection._session:
+            self._reset()
+        self._is_new, self._source = False, connection
+        cached = connection._statements.pop(sql, None)
+        if not (statement := cached or connection._prepare(sql)):
+            return
+        kind = statement.kind
+        try:
+            values = _steps.plain_values(parameters, statement.parameter_count, adapters) or statement.values(parameters)
+            if values and (code := _steps.bind(statement.handle, values)):
+                raise last_error(code)
+            if (connection._has_temporary or kind.names_temporary) and connection._may_be_temporary(statement):
+                statement.target = complete(connection._ask, target_of(statement))
+            if kind.reads and not connection._detect_types:
+                self._read(statement)
+            elif kind.counts:
+                last_id, count = statement.changes
+                connection._run_statement(statement, connection._calls.change, last_id, count)
+                self._note_changes(statement, last_id.value, count.value)
+            else:
+                self._query(statement)
+        except BaseException as error:
+            self._forget_result()
+            self._release_rows()  # those of a change hold the write lock
+            if watch := connection._watch:
+                watch.note_failure(statement, error)
+            connection._check_watch()
+            complete(connection._note_failure, statement, error)
+            raise
+        finally:
+            if cached:
+                connection._statements[sql] = statement
+            else:
+                connection._statements.keep(statement)
+        if not kind.reads or connection._watch or connection._expects_open_transaction:
+            connection._note_statement(statement)
+
+    def _execute_many(self, sql: str, sets: Iterable[Parameters]) -> None:
+        connection = self.connection
+        self._use(self._reset)
+        if statement := connection._statements.pop(sql, None) or connection._prepare(sql):
+            if connection._may_be_temporary(statement):
+                statement.target = complete(connection._ask, target_of(statement))
+            batch = Batch(statement)
+            if type(sets) in (list, tuple):
+                batch.unsent = statement.all_values(sets)
+            else:
+                self._collect(batch, sets)
+            self._use(self._reset)  # the iterator may have used this cursor
+            connection._send(batch)
+            connection._statements.keep(statement)
+            self.rowcount = batch.rowcount
+
+    def _collect(self, batch: Batch, sets: Iterable[Parameters]) -> None:
+        connection = self.connection
+        connection._send_early()
+        outer = connection._batch
+        try:
+            try:
+                for parameters in sets:
+                    if batch.failure:
+                        break
+                    connection._batch = batch
+                    batch.unsent.append(batch.statement.values(parameters))
+            finally:
+                connection._batch = outer
+        finally:
+            connection._batch = outer
+
+    def _execute_script(self, script: str) -> None:
+        self._use(self._reset)
+        self.connection._note_script(script)
+        try:
+            self.connection._run(script)
+        finally:
+            self.connection._check_watch()
+
+    def _leave_source(self) -> None:
+        if self._rows or self._is_in_use:
+            self._source._locked(self._use, (self._reset,), purpose="fetch", reader=self)
+
+    def _reset(self) -> None:
+        if self._closed or not self.connection._session:
+            self._open()
+        self._forget_result()
+        if self._closer or self._rows:
+            self._close_rows()
+
+    def _read(self, statement: Statement) -> None:
+        """Runs a SELECT. A small result arrives whole, and then nothing has to keep track of its rows."""
+        connection = self._source
+        while True:
+            guard = connection._ready(statement.handle, True)
+            connection._new_rows[self] = self._rows
+            code, names, page = _steps.read(guard, self._rows)
+            if names is not None:
+                break
+            has_run(guard, code)  # raises, unless a nested call came first
+        if code != DONE:
+            self._keep_rows()
+        del connection._new_rows[self]
+        known, description = statement.columns
+        self.description = description if names == known else statement.describe(names)
+        self._fetched.extend(page)
+        if code not in (DONE, ROW):
+            self._failure = last_error(code)
+            self._release_rows()
+            self._has_row()
+
+    def _query(self, statement: Statement) -> None:
+        connection = self._source
+        self._keep_rows()
+        connection._run_statement(statement, _steps.query if statement.kind.reads else connection._calls.query, self._rows)
+        self._describe(statement)
+        if not self.description:
+            self._close_rows()
+        elif statement.kind.changes:
+            self._buffer_all()
+            if self._failure:
+                raise self._failure
+            self._note_changes(statement, None, len(self._fetched))
+        else:
+            self._fetch()
+            self._has_row()
+
+    def _keep_rows(self) -> None:
+        """Lets the rows outlast the call. They are closed when the cursor is dropped."""
+        reader = Reader(self)
+        self._closer = Closer(list, reader.closing())
+        self._source._readers[id(self._rows)] = reader
+
+    def _all_rows(self) -> list[Values]:
+        self._readable()
+        if self._rows or self._spool:
+            self._buffer_all()
+        return self._all_values()
+
+    def _next_row(self) -> Values | None:
+        if not self._fetched and self._has_more():
+            self._fetch()
+        return self._fetched.popleft() if self._has_row() else None
+
+    def _fetch(self, *, for_other: bool = False) -> None:
+        """Takes the next rows. A failure is raised when those rows are fetched, and not by whoever else needs the session."""
+        began = _turns.monotonic()
+        try:
+            if self._take_page(for_other) == DONE:
+                self._close_rows()
+        except Error as error:
+            self._failure = error
+            self._release_rows()
+        if (turns := self._source._turns).owner and not turns.running:
+            turns.note_time(turns.scopes.current(), began)
+
+    def _buffer_all(self) -> None:
+        while self._has_more():
+            self._fetch()
+
+    def _spool_all(self) -> None:
+        def spool() -> None:
+            while self._rows.value:
+                self._fetch(for_other=True)
+
+        self._use(spool)
+
+    def _release_rows(self) -> int:
+        """Closes the rows if they are open, and returns the library's code. It can be called again after any exception."""
+        code: int = _steps.close_rows(self._rows.value) if self._rows.value else 0
+        if self._closer:
+            self._closer.disarm()
+        self._rows.value = 0
+        self._source._readers.pop(id(self._rows), None)
+        self._source._new_rows.pop(self, None)
+        self._closer = None
+        return code
+
+    def _close_rows(self) -> None:
+        if (code := self._release_rows()) and code != NOTFOUND:
+            check(code)
+
+    def _close(self) -> None:
+        self._discard()
+        self._close_rows()

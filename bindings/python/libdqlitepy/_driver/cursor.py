@@ -1,0 +1,211 @@
+"""The state of a cursor, and the conversion of its rows."""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections import deque
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+from libdqlitepy import _steps, errors
+from libdqlitepy._binding.closer import Closer
+from libdqlitepy._columns import Conversion, column_of, conversion_for, converters
+from libdqlitepy._driver.connection import BaseConnection
+from libdqlitepy._driver.procedures import Pending
+from libdqlitepy._library import Handle, check, last_error, lib
+from libdqlitepy._row import Description, Row, description_of
+from libdqlitepy._sql.porting import NO_LASTROWID, warn
+from libdqlitepy._sql.spool import ROWS_LOST, Spool
+from libdqlitepy._sql.statement import Parameters, Statement
+from libdqlitepy._turns.empty import lock_lost
+from libdqlitepy._turns.scopes import Level
+from libdqlitepy._values import PARSE_COLNAMES, PARSE_DECLTYPES, Values, parse_time
+
+T = TypeVar("T")
+
+_TYPED_NAME = re.compile(r"(.*?) ?\[([^]]*)].*", re.DOTALL)
+
+
+class BaseCursor:
+    """The parts of a cursor that do not wait."""
+
+    _level: Level | None = None  # of the `tx` that has made it
+
+    def __init__(self, connection: BaseConnection) -> None:
+        self.connection = connection
+        self._source: Any = connection  # that has run its latest statement: the connection, or one of its spares
+        self._rows = Handle()  # the library writes into it, so no exception can come between opening and keeping them
+        self._closer: Closer | None = None  # of the rows
+        self.arraysize = 1
+        self.row_factory = connection.row_factory
+        self.description: Description | None = None
+        self.rowcount = -1
+        self._lastrowid: int | None = None
+        self._has_id_in_sqlite3 = False
+        self._fetched: deque[Values] = deque()
+        self._spool: Spool | None = None  # the rows between those that are fetched and those in the library
+        self._failure: errors.Error | None = None  # what came instead of further rows
+        self._is_taking = False  # stays set if an exception has lost rows on their way from the library
+        self._conversions: dict[int, Conversion] = {}  # by the index of their column
+        self._parses_times = False  # as the types of the values say, which any leader sends
+        self._is_in_use = False  # by a blocking call, which a nested one must not disturb
+        self._is_new = True  # whether it is open and has no result to forget
+        self._closed = False
+
+    @property
+    def lastrowid(self) -> int | None:
+        """The id of the row that the latest statement has inserted; None after any other statement, and with RETURNING."""
+        if self._lastrowid is None and self._has_id_in_sqlite3:
+            warn(NO_LASTROWID)
+        return self._lastrowid
+
+    @lastrowid.setter
+    def lastrowid(self, value: int | None) -> None:
+        self._lastrowid, self._has_id_in_sqlite3 = value, False
+
+    def _execute(self, source: Any, sql: str, parameters: Parameters) -> Pending:
+        """The caller has the lock of `source`."""
+        raise NotImplementedError
+
+    def _leave_source(self) -> Pending:
+        """Closes the rows under their session's lock, because the next statement may run on another session."""
+        raise NotImplementedError
+
+    def _open(self) -> None:
+        if self._closed:
+            raise errors.ProgrammingError("the cursor is closed")
+        self.connection._open()
+
+    def _readable(self) -> None:
+        if self._closed or not self.connection._session:
+            self._open()
+        if self.description is None:
+            raise errors.ProgrammingError("there are no rows to fetch: no statement was run, or the last one yields none")
+
+    def _forget_result(self) -> None:
+        self._is_new = False
+        self.description, self.rowcount, self._lastrowid = None, -1, None
+        self._fetched.clear()
+        self._spool, self._failure, self._is_taking = None, None, False
+
+    def _note_changes(self, statement: Statement, last_insert_id: int | None, count: int) -> None:
+        if not count and self.connection._turns.empty.needs_row is statement:
+            raise lock_lost()
+        self.rowcount = count
+        if statement.kind.inserts:
+            self._lastrowid, self._has_id_in_sqlite3 = last_insert_id if count else None, bool(count)
+
+    def _describe(self, statement: Statement) -> None:
+        """Sets the description of new rows; None for a statement that yields no rows."""
+        names = _steps.column_names(self._rows.value)
+        if isinstance(names, int):
+            raise last_error(names)
+        description = statement.describe(names)
+        if (detects := self.connection._detect_types) and description:
+            self._conversions, self._parses_times = {}, bool(detects & PARSE_DECLTYPES) and not converters
+            description = description_of([self._detect_type(at, column[0]) for at, column in enumerate(description)])
+        self.description = description
+
+    def _detect_type(self, column: int, title: str) -> str:
+        """Notes the conversion of a column, and returns its name without a type."""
+        detects, named, declared = self.connection._detect_types, "", ""
+        if detects & PARSE_COLNAMES and (typed := _TYPED_NAME.fullmatch(title)):
+            title, named = typed.groups()
+        if detects & PARSE_DECLTYPES and not self._parses_times:
+            declared = column_of(lib.dqlitepy_rows_column_info, self._rows.value, column).declared_type or ""
+        if (named or declared) and (conversion := conversion_for(named, declared)):
+            self._conversions[column] = conversion
+        return title
+
+    def _take_page(self, for_other: bool) -> int:
+        """Takes the next rows, as many as have come. Returns ROW, DONE or MORE.
+
+        `for_other` means that the caller only needs the session, so the rows go to the spool.
+        """
+        if self._spool and not for_other:
+            self._use_spool(self._spool.move_page, self._fetched)
+            self._spool = self._spool or None  # frees its file
+            return errors.ROW
+        if self._is_taking or not self.description:
+            raise errors.OperationalError(ROWS_LOST)
+        self._is_taking = True
+        fetch = _steps.fetch_with_times if self._parses_times else _steps.fetch
+        code, rows = fetch(self._rows.value)
+        if for_other and rows:
+            self._spool = self._spool or Spool()
+            self._use_spool(self._spool.append, rows)
+        else:
+            self._fetched.extend(rows)
+        self._is_taking = False
+        return code if code == errors.DONE else check(code)
+
+    def _use_spool(self, call: Callable[[T], None], rows: T) -> None:
+        """Discards the spool if it fails, because it may have filled the disk."""
+        try:
+            call(rows)
+            return
+        except OSError as error:
+            if error.errno is None:  # a TimeoutError of a signal handler
+                raise
+            cause = f"the temporary file of the cursor's unread rows failed ({error}): set TMPDIR to a folder with room"
+        except errors.Error as error:
+            cause = str(error)
+        del call  # the traceback would keep the file
+        self._failure, self._is_taking = errors.OperationalError(cause), True
+        self._spool = None
+        raise self._failure
+
+    def _has_more(self) -> bool:
+        """Returns whether rows may follow those that are fetched."""
+        return bool(self._rows.value or self._spool)
+
+    def _discard(self) -> None:
+        self._is_new, self._closed, self._spool = False, True, None
+        self._fetched.clear()
+
+    def _has_row(self) -> bool:
+        """Returns whether a row is here. Raises the error that came instead of one."""
+        if self._fetched:
+            return True
+        self._open()  # another thread or task may have discarded the rows while this one waited
+        if self._failure:
+            raise self._failure
+        return False
+
+    def _all_values(self) -> list[Values]:
+        """Hands over the rest, all of which has been read."""
+        self._open()
+        if self._failure:
+            raise self._failure
+        rows = list(self._fetched)
+        self._fetched.clear()
+        return rows
+
+    def _limit(self, size: int | None) -> int:
+        """Returns how many rows fetchmany takes; a negative size means all, as in sqlite3."""
+        self._readable()
+        size = self.arraysize if size is None else size
+        return sys.maxsize if size < 0 else size
+
+    def _convert_all(self, rows: list[Values]) -> list[Any]:
+        is_plain = self.row_factory is None and self.connection.text_factory is str and not self._conversions
+        return rows if is_plain else [self._convert(row) for row in rows]
+
+    def _convert_value(self, value: object, conversion: Conversion | None) -> Any:
+        if conversion:
+            value = conversion(value)
+        make = self.connection.text_factory
+        if make is not str and isinstance(value, str) and conversion in (None, parse_time):
+            return make(value.encode("utf-8", "surrogateescape"))
+        return value
+
+    def _convert(self, row: Values) -> Any:
+        """Applies the factories as they are set now."""
+        if self._conversions or self.connection.text_factory is not str:
+            row = tuple(self._convert_value(value, self._conversions.get(at)) for at, value in enumerate(row))
+        if self.row_factory is None:
+            return row
+        # sqlite3.Row accepts only the cursors of its own module.
+        is_theirs = self.row_factory is getattr(sys.modules.get("sqlite3"), "Row", None)
+        return Row(self, row) if is_theirs else self.row_factory(self, row)

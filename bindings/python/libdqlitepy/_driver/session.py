@@ -1,0 +1,231 @@
+"""The procedures that use a session for one call whose turn has come, and what they need from each driver."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Any, TypeVar, cast
+
+from libdqlitepy import errors
+from libdqlitepy._binding.restriction import restrict
+from libdqlitepy._binding.state import ConnectionState, state_of
+from libdqlitepy._columns import StatementInfo, describe
+from libdqlitepy._driver.connection import BaseConnection
+from libdqlitepy._driver.copies import Copy, Report
+from libdqlitepy._driver.procedures import Pending, Steps, procedure
+from libdqlitepy._library import lib, text_from
+from libdqlitepy._sql.inquiries import Inquiry, count_orphans, refuse_new_orphans
+from libdqlitepy._turns.grants import AnyLease, may_roll_back, refuse_late_work, set_lease, ties
+from libdqlitepy._turns.scopes import Level, Purpose
+
+T = TypeVar("T")
+
+
+class Session(BaseConnection):
+    # -- each driver's way of waiting
+
+    def _wait(self, pending: Pending) -> Steps[Any]:
+        raise NotImplementedError
+
+    def _turn(
+        self, steps: Callable[..., Steps[T]], *arguments: object, level: Level | None = None, purpose: Purpose = "call"
+    ) -> Steps[T]:
+        """Runs a procedure under the lock, when its turn has come. `level` is that of the `tx` on which the call was made."""
+        raise NotImplementedError
+
+    def _surely(self, steps: Callable[[], Steps[None]]) -> Steps[None]:
+        """Completes a procedure that may run twice, and raises a cancellation or KeyboardInterrupt only afterwards."""
+        raise NotImplementedError
+
+    def _sleep(self, seconds: float) -> Pending:
+        raise NotImplementedError
+
+    def _call_library(self, function: Callable[..., object], *arguments: object) -> Pending:
+        """Makes a blocking call that no queue offers."""
+        raise NotImplementedError
+
+    def _run_copy(self, copy: Copy, progress: Report | None) -> Pending:
+        raise NotImplementedError
+
+    def _send_early(self) -> None:
+        """Lets a call from the iterator of an executemany come after the rows so far."""
+
+    def _settle(self) -> Pending:
+        """Frees the session from rows, so that the library's direct calls do not block."""
+        raise NotImplementedError
+
+    def _ready(self, handle: int, only_reads: bool = False) -> Pending:
+        """Prepares the session for the next statement. Gives the guard for `handle`."""
+        raise NotImplementedError
+
+    def _try_sql(self, guard: Any, sql: str) -> Pending:
+        """Gives False, without running the SQL, if a nested call has come since `_ready`."""
+        raise NotImplementedError
+
+    def _run(self, sql: str) -> Pending:
+        raise NotImplementedError
+
+    def _end_transaction(self, sql: str) -> Pending:
+        """Runs COMMIT or ROLLBACK if a transaction is open."""
+        raise NotImplementedError
+
+    def _prepare(self, sql: str) -> Pending:
+        raise NotImplementedError
+
+    def _rows_of(self, sql: str, parameters: Sequence[object]) -> Pending:
+        raise NotImplementedError
+
+    # -- transactions
+
+    @procedure
+    def _begin(self, mode: str, foreign_keys: bool) -> Steps[None]:
+        self._turns.note_begin(self._session)
+        while True:
+            guard = yield from self._wait(self._ready(self._open()))
+            if foreign_keys:
+                has_begun = yield from self._wait(self._try_sql(guard, f"BEGIN {mode}"))
+            else:
+                has_begun = yield from self._begin_without_foreign_keys(guard, mode)
+            if has_begun:
+                return self._want_transaction()
+
+    @procedure
+    def _begin_without_foreign_keys(self, guard: object, mode: str) -> Steps[bool]:
+        if self._in_transaction:
+            raise errors.ProgrammingError("foreign keys cannot be switched off inside a transaction")
+        self._orphans = {}
+        try:
+            for sql in (self._switch_foreign_keys(off=True), f"BEGIN {mode}"):
+                if not (yield from self._wait(self._try_sql(guard, sql))):
+                    return False
+            self._orphans = yield from self._ask(count_orphans())
+        except BaseException:
+            yield from self._undo_begin()
+            raise
+        return True
+
+    @procedure
+    def _ensure_transaction(self, mode: str) -> Steps[None]:
+        """Continues one that a nested call has begun meanwhile."""
+        while True:
+            guard = yield from self._wait(self._ready(self._open()))
+            if self._in_transaction or (yield from self._wait(self._try_sql(guard, f"BEGIN {mode}"))):
+                return
+
+    @procedure
+    def _undo_begin(self) -> Steps[None]:
+        """Leaves no transaction without an owner, for which all others would wait."""
+        with suppress(errors.Error):  # then the transaction has ended with its connection
+            yield from self._surely(self._rollback)
+
+    @procedure
+    def _commit(self) -> Steps[None]:
+        if ties.get():
+            refuse_late_work(self)
+        if self._turns.running:
+            self._turns.check_commit()
+        self._has_unprotected_read, before = False, self._orphans
+        try:
+            if before is not None and self._in_transaction:
+                yield from self._ask(refuse_new_orphans(before))
+            yield from self._wait(self._end_transaction("COMMIT"))
+        finally:
+            if self._watch:
+                self._end_watch()  # the program did not rely on an implicit commit
+
+    @procedure
+    def _rollback(self) -> Steps[None]:
+        self._has_unprotected_read = False
+        self._turns.note_rollback()
+        if (repeats := self._turns.repeats) and self._in_transaction:
+            with suppress(errors.Error):
+                yield from self._wait(self._settle())
+            repeats.note_state(self._session)
+        try:
+            yield from self._wait(self._end_transaction("ROLLBACK"))
+        except errors.TransactionLostError:  # from a library before 0.6, or from rows of an executemany
+            yield from self._wait(self._end_transaction("ROLLBACK"))
+        self._end_watch(by_rollback=True)
+
+    @procedure
+    def _rollback_own(self) -> Steps[None]:
+        if may_roll_back(self):
+            yield from self._rollback()
+
+    # -- other calls
+
+    @procedure
+    def _ask(self, inquiry: Inquiry[T]) -> Steps[T]:
+        try:
+            query = next(inquiry)
+            while True:
+                try:
+                    rows = yield from self._wait(self._rows_of(*query))
+                except errors.Error as error:
+                    query = inquiry.throw(error)
+                else:
+                    query = inquiry.send(rows)
+        except StopIteration as end:
+            return cast("T", end.value)
+
+    @procedure
+    def _make_idle(self, *, only_reads: bool = True) -> Steps[None]:
+        yield from self._wait(self._ready(self._open(), only_reads))
+        yield from self._wait(self._settle())
+
+    @procedure
+    def _state(self) -> Steps[ConnectionState]:
+        yield from self._wait(self._settle())
+        return state_of(self._open())
+
+    @procedure
+    def _resume(self, saved: str) -> Steps[None]:
+        if not may_roll_back(self):
+            refuse_late_work(self)
+        self._send_early()
+        yield from self._wait(self._settle())
+        if self._in_transaction:
+            self._turns.note_rollback()
+            yield from self._wait(self._call_library(self._resume_session, saved))
+        else:
+            self._resume_session(saved)
+        self._end_watch(by_rollback=True)
+
+    @procedure
+    def _leader(self) -> Steps[str]:
+        yield from self._wait(self._settle())
+        return str((yield from self._wait(self._call_library(text_from, lib.dqlitepy_session_leader, self._open()))))
+
+    @procedure
+    def _describe(self, sql: str) -> Steps[StatementInfo]:
+        yield from self._make_idle()
+        if not (statement := (yield from self._wait(self._prepare(sql)))):
+            return StatementInfo([], read_only=True)
+        return cast("StatementInfo", (yield from self._wait(self._call_library(describe, statement.handle))))
+
+    @procedure
+    def _restrict(self, restriction: str) -> Steps[None]:
+        yield from self._make_idle()
+        yield from self._wait(self._call_library(restrict, self._open(), restriction))
+        self._restrictions |= {restriction}
+        self._arguments = None
+
+    @procedure
+    def _set_lease(self, lease: AnyLease | None) -> Steps[None]:
+        yield from self._make_idle()
+        set_lease(self, lease)
+
+    @procedure
+    def _remove_fence(self) -> Steps[None]:
+        yield from self._rollback()
+        yield from self._set_lease(None)
+
+    @procedure
+    def _copy(self, copy: Copy, progress: Report | None) -> Steps[None]:
+        def run() -> Steps[None]:
+            if not copy.only_reads:
+                self._turns.note_change(self._session)
+            yield from self._make_idle(only_reads=copy.only_reads)
+            yield from self._wait(self._run_copy(copy, progress))
+
+        yield from self._turn(procedure(run), purpose="call" if copy.only_reads else "change")

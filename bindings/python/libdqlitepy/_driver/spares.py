@@ -1,0 +1,74 @@
+"""Keeps a connection's spare sessions, on which reads run beside the transactions of other threads and tasks."""
+
+from __future__ import annotations
+
+import gc
+import itertools
+from ctypes import byref
+from time import monotonic
+from typing import Any, Protocol
+
+from libdqlitepy._library import Handle, check, lib
+from libdqlitepy._turns.scopes import Snapshot
+
+# Statements share theirs, and have their own because a snapshot can stay open for long.
+FOR_STATEMENTS, FOR_SNAPSHOTS = 4, 12
+_COLLECT_AGAIN_S = 3.0
+
+
+class _Connection(Protocol):
+    def _open(self) -> int: ...
+
+    def _new_spare(self, session: int) -> Any: ...
+
+
+class Spares:
+    """Each change is one operation on a dictionary, so neither threads nor signal handlers need a lock."""
+
+    def __init__(self) -> None:
+        self._connections: dict[int, Any] = {}  # by their place
+        self._snapshots: dict[int, Snapshot] = {}
+        self._rotation, self._collected_at = itertools.count(), -_COLLECT_AGAIN_S
+
+    def at(self, place: int, main: _Connection) -> Any:
+        """Returns a spare with the present settings. None if the connection has temporary state, or the library is too old."""
+        if not hasattr(lib, "dqlitepy_session_spare"):
+            return None
+        spare, session = self._connections.get(place), Handle()
+        check(lib.dqlitepy_session_spare(main._open(), spare._session if spare else 0, byref(session)))
+        if not session.value:
+            return None
+        if not spare or spare._session != session.value:
+            spare = self._connections[place] = main._new_spare(session.value)  # the old one ends with its last cursor
+        return spare
+
+    def place_for_statement(self) -> int:
+        for place in range(FOR_STATEMENTS):
+            if not (spare := self._connections.get(place)) or not spare._is_occupied():
+                return place
+        return next(self._rotation) % FOR_STATEMENTS
+
+    def reserve(self, snapshot: Snapshot) -> int | None:
+        for place in range(FOR_STATEMENTS, FOR_STATEMENTS + FOR_SNAPSHOTS):
+            if self._snapshots.setdefault(place, snapshot) is snapshot:
+                return place
+        return None
+
+    def release(self, snapshot: Snapshot, *, is_reusable: bool) -> None:
+        for place, holder in self._snapshots.copy().items():
+            if holder is snapshot:
+                if not is_reusable and (spare := self._connections.pop(place, None)):
+                    spare._close_session()
+                self._snapshots.pop(place, None)
+
+    def collect_abandoned(self) -> None:
+        """Only the collector ends a generator in a reference cycle, and a program that waits gives it no reason to run."""
+        if monotonic() > self._collected_at + _COLLECT_AGAIN_S:
+            self._collected_at = monotonic()
+            gc.collect()
+
+    def close(self) -> None:
+        spares, self._connections = self._connections, {}
+        for spare in spares.copy().values():
+            spare._session = 0
+            spare._close_session()

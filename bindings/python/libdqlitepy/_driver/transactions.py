@@ -1,0 +1,250 @@
+"""The procedures that begin, commit, undo and repeat `transaction()`, `with db:` and `run_transaction`, for both drivers."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from types import FrameType
+from typing import Any
+
+from libdqlitepy import _steps, _turns, errors
+from libdqlitepy._driver import reads
+from libdqlitepy._driver.procedures import Pending, Steps, procedure
+from libdqlitepy._driver.session import Session
+from libdqlitepy._sql.inquiries import schema_says_fail
+from libdqlitepy._sql.statement import Statement
+from libdqlitepy._turns import callers, levels, messages
+from libdqlitepy._turns.repeat import Repeats, refuse_open_transaction
+from libdqlitepy._turns.rules import END, PROBE, Verdict
+from libdqlitepy._turns.scopes import Call, Level, Scope
+
+
+class Transactions(Session):
+    @procedure
+    def _ask_for_turn(self, call: Call) -> Steps[Verdict]:
+        """Clears away what others have left behind. Returns RUN, WAIT, SKIP or SPARE."""
+        if self._turns.abandoned():
+            yield from self._surely(self._undo_abandoned)
+        while (verdict := self._turns.ask(call, in_transaction=self._in_transaction)) in (END, PROBE):
+            if verdict is END or not (yield from self._announce_empty()):
+                yield from self._end_empty()
+        return verdict
+
+    # -- transaction()
+
+    def _new_level(self, outer: Level | None, read_only: bool, frame: FrameType | None) -> Level:
+        generator = callers.generator_of(frame, iterated=True)
+        return Level(self._turns.scopes.current(outer), read_only=read_only, generator=generator)
+
+    @procedure
+    def _enter_level(self, level: Level, outer: Level | None) -> Steps[None]:
+        try:
+            if not (yield from reads.begin_snapshot(self, level, outer)):
+                yield from self._turn(self._begin_level, level, level=outer, purpose="begin")
+        except BaseException:
+            yield from self._abandon(level)
+            raise
+
+    @procedure
+    def _begin_level(self, level: Level) -> Steps[None]:
+        self._send_early()
+        levels.plan(self._turns, level, in_transaction=self._in_transaction)
+        try:
+            if not level.is_nested:
+                yield from self._ensure_transaction("READ ONLY" if level.read_only else "IMMEDIATE")
+                self._want_transaction()
+            elif level.savepoint:
+                yield from self._wait(self._run(f"SAVEPOINT {level.savepoint}"))
+            levels.push(self._turns, level)
+        except BaseException:
+            if not level.is_nested:
+                yield from self._undo_begin()
+            raise
+
+    @procedure
+    def _finish_level(self, level: Level) -> Steps[None]:
+        """After an exception, the caller has to abandon the level."""
+        if level.snapshot:
+            yield from reads.finish_snapshot(self, level, level.snapshot)
+        else:
+            yield from self._turn(self._commit_level, level, level=level)
+
+    @procedure
+    def _commit_level(self, level: Level) -> Steps[None]:
+        self._send_early()
+        levels.close(self._turns, level)
+        try:
+            if not level.is_nested:
+                yield from self._commit()
+            elif level.savepoint:
+                yield from self._wait(self._run(f"RELEASE {level.savepoint}"))
+        except errors.Error:
+            levels.abandon(self._turns, level)
+            with suppress(errors.Error):  # before another caller gets the lock, and waits for a leader with it
+                yield from self._surely(self._undo_abandoned)
+            raise
+        levels.pop(self._turns, level)
+
+    @procedure
+    def _abandon(self, level: Level) -> Steps[None]:
+        if level.snapshot:
+            yield from reads.abandon_snapshot(self, level, level.snapshot)
+        elif levels.abandon(self._turns, level):
+            with suppress(errors.Error):  # it would hide an unknown outcome, and the next caller tries again
+                yield from self._surely(partial(self._turn, self._undo_abandoned, purpose="fetch"))
+
+    @procedure
+    def _undo_abandoned(self) -> Steps[None]:
+        while scope := self._turns.abandoned():
+            if not (yield from self._undo_savepoint(scope)):
+                yield from self._rollback()
+            self._turns.note_undone(scope, in_transaction=self._in_transaction)
+
+    @procedure
+    def _undo_savepoint(self, scope: Scope) -> Steps[bool]:
+        """Returns False if the whole transaction has to be rolled back instead."""
+        if not isinstance(scope, Level) or not scope.is_nested:
+            return False
+        try:
+            if scope.savepoint:
+                yield from self._wait(self._run(f"ROLLBACK TO {scope.savepoint}; RELEASE {scope.savepoint}"))
+        except errors.Error as error:
+            return isinstance(error, errors.TransactionLostError)  # the outer level gets that error too
+        return True
+
+    # -- with db:
+
+    @procedure
+    def _enter_block(self, frame: FrameType | None) -> Steps[None]:
+        scopes, generator = self._turns.scopes, callers.generator_of(frame)
+        if isinstance(scope := scopes.current(), Level):
+            scope = self._new_level(None, scope.read_only, frame)
+            scope.exits = 1
+            yield from self._enter_level(scope, None)
+        else:
+            scope = scopes.enter_block(scope)
+        if generator:
+            scopes.note_generator(generator, scope)
+
+    @procedure
+    def _exit_block(self, frame: FrameType | None, has_failed: bool) -> Steps[None]:
+        scope = self._turns.scopes.ending_block(callers.generator_of(frame))
+        if has_failed:
+            return (yield from self._fail_block(scope))
+        try:
+            yield from self._finish_level(scope) if isinstance(scope, Level) else self._wait(self.commit())
+        except BaseException:
+            with suppress(errors.Error):  # it would hide an unknown outcome
+                yield from self._fail_block(scope)
+            raise
+        if scope and not scope.is_left:
+            self._turns.scopes.leave(scope, is_abandoned=False)
+
+    @procedure
+    def _fail_block(self, scope: Scope | None) -> Steps[None]:
+        if isinstance(scope, Level):
+            return (yield from self._abandon(scope))
+        turns, is_abandoned = self._turns, True
+        try:
+            if scope:
+                # Under autocommit there is no second half. Nor is the work of a generator's caller that of the generator.
+                is_atomic = not self._autocommit or scope in turns.writers or scope.is_lost
+                turns.scopes.fail(scope, keeps_members=is_atomic and not callers.is_closing_generator())
+            if self._session:
+                yield from self._wait(self.rollback())
+            is_abandoned = False
+        finally:
+            if scope:
+                turns.scopes.leave(scope, is_abandoned=is_abandoned)
+
+    def commit(self) -> Pending:
+        """Blocks end through the public calls, which a subclass may extend."""
+        raise NotImplementedError
+
+    def rollback(self) -> Pending:
+        raise NotImplementedError
+
+    # -- run_transaction
+
+    @procedure
+    def _repeat_transaction(self, function: Callable[[Any], Pending], timeout: float) -> Steps[Any]:
+        turns, repeats = self._turns, Repeats(timeout)
+        while True:
+            try:
+                yield from self._turn(self._begin_attempt, repeats, purpose="begin")
+                return (yield from self._run_attempt(function))
+            except errors.TransactionLostError:
+                if not repeats.allows_another():
+                    raise
+            except BaseException:
+                if turns.blocks_thread and turns.repeats is repeats:  # a signal handler may have raised outside the block
+                    yield from self._undo_begin()
+                raise
+            finally:
+                if turns.repeats is repeats:
+                    turns.repeats = None
+
+    @procedure
+    def _begin_attempt(self, repeats: Repeats) -> Steps[None]:
+        self._send_early()
+        refuse_open_transaction(self._in_transaction)
+        levels.refuse_late_member(self._turns.scopes.current())
+        self._turns.repeats = repeats
+        try:
+            yield from self._ensure_transaction("IMMEDIATE")
+        except errors.Error:
+            yield from self._undo_begin()
+            raise
+        self._want_transaction()
+
+    @procedure
+    def _run_attempt(self, function: Callable[[Any], Pending]) -> Steps[Any]:
+        yield from self._enter_block(None)
+        try:
+            self._turns.claim(self._turns.scopes.current())
+            result = yield from self._wait(function(self))
+        except BaseException:
+            yield from self._exit_block(None, True)
+            raise
+        yield from self._exit_block(None, False)
+        return result
+
+    # -- an implicit transaction in which every change has failed
+
+    @procedure
+    def _note_failure(self, statement: Statement, error: BaseException) -> Steps[None]:
+        empty, self._turns.wants_lock = self._turns.empty, False
+        if isinstance(error, errors.Error) and error.code and self._turns.note_refusal(statement, self._session):
+            yield from self._announce_empty()
+        empty.attempt = empty.needs_row = None
+
+    @procedure
+    def _announce_empty(self) -> Steps[bool]:
+        """Returns False if the transaction is lost."""
+        try:
+            guard = yield from self._wait(self._ready(self._open(), True))
+            if self._turns.empty.is_open:
+                yield from self._wait(self._try_sql(guard, self._turns.empty.announcement()))
+        except errors.Error:
+            return False
+        self._turns.empty.announced_at = _turns.monotonic()
+        return True
+
+    @procedure
+    def _end_empty(self) -> Steps[None]:
+        turns, empty = self._turns, self._turns.empty
+
+        @procedure
+        def end() -> Steps[None]:
+            losers, says_fail = empty.give_up(), empty.says_fail
+            try:
+                yield from self._rollback()
+                if not says_fail and not (yield from self._ask(schema_says_fail())):
+                    losers = []
+            finally:
+                turns.untold.update(dict.fromkeys(losers, messages.ROWS_LOST))
+                empty.finish(in_transaction=_steps.in_transaction(self._session) == 1)
+
+        yield from self._surely(end)
+        turns.tell_loss()

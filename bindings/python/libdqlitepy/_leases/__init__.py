@@ -1,0 +1,1 @@
+"""The leases of both drivers (docs/using/leases.md)."""

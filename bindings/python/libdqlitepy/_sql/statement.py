@@ -1,0 +1,236 @@
+"""Prepared statements, and what a statement does, as far as a driver has to know."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from ctypes import byref, c_int, c_int64, c_void_p
+from functools import lru_cache
+from operator import itemgetter
+from typing import Literal
+
+from libdqlitepy import _steps, errors
+from libdqlitepy._binding.closer import Closer
+from libdqlitepy._library import check, lib, taken, text
+from libdqlitepy._row import Description, description_of
+from libdqlitepy._values import Stored, adapters, storable
+
+Parameters = Sequence[object] | Mapping[str, object]
+Target = Literal["main", "temp", "attached"]
+
+# Comments, quoted names and strings are skipped; words and parentheses are looked at.
+_TOKEN = re.compile(r"""--[^\n]*|/\*.*?(?:\*/|\Z)|'[^']*'|"[^"]*"|`[^`]*`|\[[^]]*]|[()]|[:@$]?[^\W\d][\w$]*""", re.DOTALL)
+_CHANGES = {"INSERT", "REPLACE", "UPDATE", "DELETE"}
+_BEGINS = _CHANGES | {"CREATE", "DROP", "ALTER", "REINDEX", "SAVEPOINT"}
+# It may match too much, which only costs a question to the leader.
+TEMPORARY = re.compile(r"""\b(?:ATTACH\b|TEMP(?:ORARY)?(?:\s*(?:TABLE|VIEW|TRIGGER|--|/\*)|["'`\]]?\s*\.))""", re.IGNORECASE)
+_MAY_END = re.compile("COMMIT|END|ROLLBACK", re.IGNORECASE)
+_TRIGGER = re.compile(r"\bCREATE\s+(?:TEMP\w*\s+)?TRIGGER\b.*?;\s*END\b", re.DOTALL)
+_ENDING = re.compile(r"(?:^|;)\s*(COMMIT|END|ROLLBACK)\b(?![^;]*\bTO\b)")
+_SETS_VALUE = re.compile(r"=|(?:_version|application_id)\W*\(", re.IGNORECASE)
+_COUNTER = re.compile(r"last_insert_rowid|changes\W*\(|data_version", re.IGNORECASE)
+_BEGIN_MODES = {None: -1, "DEFERRED": 0, "IMMEDIATE": 1, "EXCLUSIVE": 2}
+_MOST_CACHED, _LONGEST_CACHED = 100, 10_000
+_SETS_AT_ONCE = 1000  # other threads and signal handlers wait while the native module copies them
+
+
+class Kind:
+    """What a statement does."""
+
+    __slots__ = ("begins", "begins_in_sqlite3", "changes", "counts", "inserts", "names_temporary", "reads", "verb", "writes")
+
+    def __init__(self, sql: str) -> None:
+        first, verb, returns = _verb_and_returning(sql)
+        self.verb = verb
+        self.begins_in_sqlite3 = first in _CHANGES
+        self.names_temporary = verb in ("CREATE", "DROP", "ATTACH") and bool(TEMPORARY.search(sql))
+        self.begins = verb in _BEGINS
+        """A transaction is begun for it, unless there is one or the connection commits by itself."""
+        self.changes = verb in _CHANGES
+        """It changes rows. That is certain only when all that it returns has been read."""
+        self.counts = self.changes and not returns
+        """It gives the number of changed rows and no rows."""
+        self.inserts = verb in ("INSERT", "REPLACE")
+        self.reads = verb in ("SELECT", "VALUES")
+        self.writes = self.begins or verb == "ANALYZE" or (verb == "PRAGMA" and bool(_SETS_VALUE.search(sql)))
+
+
+_known_kind = lru_cache(_MOST_CACHED)(Kind)
+
+
+def kind_of(sql: str) -> Kind:
+    return _known_kind(sql) if len(sql) <= _LONGEST_CACHED else Kind(sql)
+
+
+def needs_own_session(sql: str) -> bool:
+    """Whether a query may ask for a counter that differs between sessions."""
+    return bool(_COUNTER.search(sql))
+
+
+def says_fail(sql: str) -> bool:
+    """Whether a statement or a definition chooses FAIL, with which a failed statement keeps its earlier rows."""
+    return "FAIL" in sql.upper() and "FAIL" in map(str.upper, _TOKEN.findall(sql))
+
+
+def outer_tokens(sql: str) -> Iterator[str]:
+    """The words, quoted names and strings outside of parentheses."""
+    depth = 0
+
+    def is_outer(token: str) -> bool:
+        nonlocal depth
+        depth += (token == "(") - (token == ")")
+        return depth == 0 and token[0] not in "()-/"
+
+    # No generator: Python discards a KeyboardInterrupt that arrives while it closes an unfinished one.
+    return filter(is_outer, map(itemgetter(0), _TOKEN.finditer(sql)))
+
+
+def words_of(sql: str) -> list[str]:
+    """The words and names outside of parentheses, in capitals and without quotes."""
+    return [token.strip("'\"`[]").upper() for token in outer_tokens(sql)]
+
+
+def ending_of(script: str) -> str | None:
+    """Returns COMMIT, END or ROLLBACK if such a statement of the script ends a transaction."""
+    if not _MAY_END.search(script):
+        return None
+    bare = _TOKEN.sub(lambda it: " " if it[0][0] in "-/" else " x " if it[0][0] in "'\"`[" else it[0], script)
+    found = _ENDING.search(_TRIGGER.sub("x", bare.upper().replace("\ufeff", " ")))  # SQLite skips a byte order mark
+    return found[1] if found else None
+
+
+def _verb_and_returning(sql: str) -> tuple[str, str, bool]:
+    """The first word, the word that says what the statement does, and whether it has a RETURNING clause."""
+    first = verb = ""
+    for token in outer_tokens(sql):
+        if token[0] not in "'\"`[":
+            word = token.upper()
+            if not verb or (verb == "WITH" and (word in _CHANGES or word in ("SELECT", "VALUES"))):
+                first, verb = first or word, word
+                if verb != "WITH" and verb not in _CHANGES:
+                    break
+            elif word == "RETURNING":
+                return first, verb, True
+    return first, verb, False
+
+
+class Statement:
+    """A prepared statement; it is finalized when nobody uses it any more."""
+
+    def __init__(self, handle: int, sql: str) -> None:
+        self.handle, self.sql = handle, sql
+        self.kind = Kind(sql)
+        self.target: Target = "main"
+        """The database that its next run changes. Known only where that run would begin a transaction."""
+        self._names: list[str | None] | None = None
+        self.columns: tuple[bytes, Description | None] = (b"", None)
+        """The names of its latest rows' columns, which a change of the schema can alter, and their description."""
+        self.begin: str | None = None
+        """The mode of the transaction that the library begins before its next run."""
+        self.changes = (c_int64(), c_int64())
+        """Receives the id of the last insert and the number of changed rows."""
+        count = c_int()
+        self._finalize = Closer(lib.dqlitepy_statement_finalize, handle)
+        check(lib.dqlitepy_statement_parameter_count(handle, byref(count)))
+        self.parameter_count = count.value
+
+    def values(self, parameters: Parameters) -> Sequence[Stored]:
+        """Returns a copy of the parameters as they are now, in the order of the statement."""
+        if (values := _steps.plain_values(parameters, self.parameter_count, adapters)) is not None:
+            return values
+        if type(parameters) is tuple or type(parameters) is list:
+            pass  # the checks for abstract classes are slow
+        elif isinstance(parameters, Mapping):
+            return self.values([self._named(index, parameters) for index in range(self.parameter_count)])
+        elif isinstance(parameters, str | bytes) or not isinstance(parameters, Sequence):
+            raise errors.ProgrammingError(f"the parameters must be a sequence or a mapping, not {type(parameters).__name__!r}")
+        if len(parameters) != self.parameter_count:
+            raise errors.ProgrammingError(
+                f"the statement has {self.parameter_count} parameters, and {len(parameters)} were given"
+            )
+        return [storable(value) for value in parameters]
+
+    def all_values(self, sets: Iterable[Parameters]) -> list[Sequence[Stored]]:
+        plain_values, count = _steps.plain_values, self.parameter_count
+        return [plain_values(parameters, count, adapters) or self.values(parameters) for parameters in sets]
+
+    def describe(self, names: bytes) -> Description | None:
+        """Returns the description for the result of `_steps.column_names`."""
+        known, description = self.columns
+        if names != known:
+            description = description_of(names.decode("utf-8", "surrogateescape").split("\0")[:-1])
+            self.columns = names, description
+        return description
+
+    def set_begin(self, mode: str | None) -> bool:
+        """Returns False if the caller has to begin the transaction, because the library is older than 0.6."""
+        if not hasattr(lib, "dqlitepy_statement_set_begin"):
+            return False
+        self.begin = "unknown"  # after an exception, the next run sets it again
+        check(lib.dqlitepy_statement_set_begin(self.handle, _BEGIN_MODES[mode]))
+        self.begin = mode
+        return True
+
+    def add_batch(self, sets: list[Sequence[Stored]]) -> None:
+        """Keeps all sets of values for a run as a batch; none if one of them is wrong."""
+        lib.dqlitepy_statement_reset(self.handle)  # an exception may have kept the last batch from running
+        try:
+            for start in range(0, len(sets), _SETS_AT_ONCE):
+                check(_steps.add_batch(self.handle, sets[start : start + _SETS_AT_ONCE]))
+        except BaseException:
+            lib.dqlitepy_statement_reset(self.handle)
+            raise
+
+    def _named(self, index: int, parameters: Mapping[str, object]) -> object:
+        if self._names is None:
+            self._names = [self._name(each) for each in range(1, self.parameter_count + 1)]
+        name = self._names[index]
+        if name is None:
+            raise errors.ProgrammingError("a mapping needs named placeholders such as :name, and the statement has a '?'")
+        try:
+            return parameters[name]
+        except LookupError:
+            raise errors.ProgrammingError(f"no value was given for the placeholder {name!r}") from None
+
+    def _name(self, index: int) -> str | None:
+        out = c_void_p()
+        check(lib.dqlitepy_statement_parameter_name(self.handle, index, byref(out)))
+        name = taken(out.value)
+        return name and name[1:]
+
+
+def prepared(sql: str, handle: int, tail: int, size: int) -> Statement | None:
+    """The statement that was prepared; None for a text without any."""
+    if not handle:
+        return None
+    statement = Statement(handle, sql)
+    if tail < size:
+        raise errors.ProgrammingError("execute takes one statement; use executescript for several")
+    return statement
+
+
+class Cache(dict[str, Statement]):
+    """The statements that a connection ran last, so that running one again prepares nothing.
+
+    A call pops its statement, so that a nested call with the same SQL cannot replace its parameters.
+    """
+
+    def keep(self, statement: Statement) -> None:
+        if len(statement.sql) <= _LONGEST_CACHED:
+            self[statement.sql] = statement
+            if len(self) > _MOST_CACHED:
+                for oldest in list(self)[:-_MOST_CACHED]:
+                    self.pop(oldest, None)
+
+
+def sql_bytes(sql: str) -> bytes:
+    if not isinstance(sql, str):
+        raise TypeError(f"the SQL must be a str, not {type(sql).__name__!r}")
+    return text(sql, "the SQL")
+
+
+def numbers_of(function: Callable[..., int], *arguments: object) -> tuple[int, int]:
+    """Calls a function that runs a statement: the id of the last insert and the number of changed rows."""
+    last, affected = c_int64(), c_int64()
+    check(function(*arguments, byref(last), byref(affected)))
+    return last.value, affected.value

@@ -1,0 +1,127 @@
+"""A failed statement outside blocks leaves the write lock behind. Others get it, and its holder is never deceived."""
+
+import asyncio
+from contextlib import closing, nullcontext
+
+import pytest
+import shared_connections
+from shared_connections import INSERT, is_locked, queued, stored, write, write_async
+from support import wait_until
+
+import libdqlitepy as db
+from libdqlitepy._turns import empty
+
+other, pool, run = shared_connections.other, shared_connections.pool, shared_connections.run  # fixtures
+
+UPDATE = "UPDATE t SET a = ?"
+FAILURES = {
+    "execute": lambda it: it.execute(INSERT, [None]),
+    "returning": lambda it: it.execute(INSERT + " RETURNING a", [None]),
+    "executemany": lambda it: it.executemany(INSERT, [[9], [None]]),
+}
+
+
+def fail(connection, way="execute"):
+    with pytest.raises(db.IntegrityError):
+        FAILURES[way](connection)
+
+
+def set_grace(monkeypatch, seconds):
+    for name in ("_GRACE_S", "_GRACE_AFTER_READ_S"):
+        monkeypatch.setattr(empty, name, seconds)
+
+
+@pytest.mark.parametrize("way", FAILURES)
+def test_a_transaction_ends_it(connection, other, pool, run, way):
+    async def work(shared):
+        (error,) = await asyncio.gather(FAILURES[way](shared), return_exceptions=True)
+        assert type(error) is db.IntegrityError
+        await write_async(shared.transaction(), 5)
+
+    fail(connection, way)
+    fail(connection, way)
+    assert (stored(connection), is_locked(other)) == ([], True)
+    write(connection.transaction(), 1)
+    fail(connection, way)
+    connection.run_transaction(lambda it: it.execute(INSERT, [2]))
+    fail(connection, way)
+    pool.submit(write, connection.transaction(), 3).result()
+    write(nullcontext(connection), 4, then=connection.commit)
+    run(work)
+    assert stored(other) == [1, 2, 3, 4, 5]
+
+
+@pytest.mark.parametrize("change", ["execute", "executescript", "pragma"])
+@pytest.mark.parametrize("fails_first", [False, True])
+def test_a_transaction_with_changes_stays(connection, other, change, fails_first):
+    fail(connection) if fails_first else connection.begin()
+    if change == "pragma":
+        connection.execute("PRAGMA user_version(1)")
+    else:
+        getattr(connection, change)("INSERT INTO t VALUES (1)")
+    fail(connection)
+    with pytest.raises(db.ProgrammingError, match="of its own"):
+        write(connection.transaction(), 9)
+    connection.commit()
+    assert len(stored(other)) + other.execute("PRAGMA user_version").fetchone()[0] == 1
+
+
+def test_a_program_that_continues_keeps_its_lock(connection, other, pool, monkeypatch):
+    set_grace(monkeypatch, 600)
+    other.execute(INSERT, [1])
+    fail(connection)
+    waiting = queued(connection, pool, write, connection.transaction(), 3)
+    connection.execute(UPDATE, [stored(connection)[0] + 1])
+    connection.commit()
+    assert (waiting.result(), stored(other)) == (None, [2, 3])
+
+
+@pytest.mark.parametrize("reads", ["before", "after", "never"])
+def test_a_program_that_has_lost_its_lock_gets_one_error(connection, other, pool, monkeypatch, reads):
+    set_grace(monkeypatch, 0)
+    other.execute(INSERT, [1])
+    fail(connection)
+    assert reads != "before" or stored(connection) == [1]
+    sql = "DELETE FROM t" if reads == "never" else "UPDATE t SET a = 5"
+    pool.submit(connection.run_transaction, lambda it: it.execute(sql)).result()
+    assert reads != "after" or stored(connection) == [5]
+    with pytest.raises(db.TransactionLostError, match="failed statement"):
+        connection.execute(UPDATE, [2])
+    write(connection, 7)
+    assert stored(other) == ([7] if reads == "never" else [5, 7])
+
+
+@pytest.mark.parametrize(("column", "verb"), [("", "INSERT OR FAIL"), ("ON CONFLICT FAIL", "INSERT")])
+def test_rows_that_a_failure_has_kept_are_not_lost_silently(connection, other, pool, column, verb):
+    other.execute(f"CREATE TABLE u (a NOT NULL {column})")
+    with pytest.raises(db.IntegrityError):
+        connection.execute(f"{verb} INTO u VALUES (1), (NULL)")
+    pool.submit(write, connection.transaction(), 1).result()
+    with pytest.raises(db.OperationalError, match="FAIL had kept"):
+        connection.commit()
+
+
+@pytest.mark.parametrize("replay", [False, True])
+@pytest.mark.parametrize("has_read", [False, True])
+def test_the_leader_ends_it_for_another_connection(node, database, other, pool, *, replay, has_read):
+    with closing(db.connect(node, database, replay=replay)) as idle, closing(db.connect(node, database)) as writer:
+        fail(idle)
+        assert not has_read or stored(idle) == []
+        write(writer, 1)
+        assert pool.submit(stored, idle).result() == [1]
+        pool.submit(write, idle, 2).result()
+        with pytest.raises(db.TransactionLostError) if has_read else nullcontext():
+            write(idle, 3)
+        write(idle, 4)
+    assert stored(other) == ([1, 2, 4] if has_read else [1, 2, 3, 4])
+
+
+def test_later_reads_of_its_thread_do_not_keep_it_for_ever(node, database, other, pool, monkeypatch):
+    monkeypatch.setattr(empty, "_FORGOTTEN_AFTER_S", 0)
+    with closing(db.connect(node, database, replay=True)) as busy, closing(db.connect(node, database)) as writer:
+        fail(busy)
+        writing = pool.submit(write, writer, 1)
+        wait_until(lambda: stored(busy) or writing.done())
+        with pytest.raises(db.TransactionLostError):
+            busy.execute(UPDATE, [9])
+    assert (writing.result(), stored(other)) == (None, [1])

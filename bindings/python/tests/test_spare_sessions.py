@@ -1,0 +1,190 @@
+"""Reads run beside the transactions of other threads and tasks. One that waited would time out in these tests."""
+
+import asyncio
+import gc
+import itertools
+from contextlib import closing, suppress
+from contextvars import Context
+
+import pytest
+import shared_connections
+from interruptions import at_bytecode, press_ctrl_c
+from shared_connections import INSERT, queued, stored, write, write_async
+from support import free_address, wait_until
+
+import libdqlitepy as db
+from libdqlitepy._driver import spares
+
+other, pool, run = shared_connections.other, shared_connections.pool, shared_connections.run  # fixtures
+
+ALL = "SELECT a FROM t"
+WIDE = "WITH RECURSIVE n(i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM n LIMIT 50) SELECT i, zeroblob(30000) FROM n"
+ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 0 UNION ALL SELECT i FROM n) SELECT count(*) FROM n"
+
+
+def in_snapshot(connection, sql=ALL):
+    with connection.transaction(read_only=True) as tx:
+        return tx.execute(sql).fetchall()
+
+
+def download(connection):
+    with connection.transaction(read_only=True):
+        while True:
+            yield stored(connection)
+
+
+@pytest.mark.parametrize("form", ["transaction", "run_transaction"])
+def test_reads_see_the_latest_commit(connection, other, pool, form):
+    def work(it):
+        it.execute(INSERT, [2])
+        assert pool.submit(lambda: (stored(connection), in_snapshot(connection))).result() == ([1], [(1,)])
+        assert pool.submit(cursor.execute, WIDE).result().fetchone()[0] == 0
+
+    write(connection, 1)
+    cursor = connection.cursor()
+    write(connection.transaction(), then=lambda: work(connection)) if form == "transaction" else connection.run_transaction(
+        work
+    )
+    cursor.execute(INSERT, [3]).connection.commit()
+    assert stored(other) == [1, 2, 3]
+
+
+@pytest.mark.parametrize("form", ["transaction", "block"])
+def test_reads_pass_a_thread_that_waits_for_the_write_lock(connection, other, pool, form):
+    unread = connection.execute(WIDE)
+    with other.transaction():
+        waiting = pool.submit(write, connection if form == "block" else connection.transaction(), 1)
+        wait_until(lambda: connection._turns.running)
+        assert (stored(connection), in_snapshot(connection), len(list(unread))) == ([], [], 50)
+    assert (waiting.result(), stored(connection)) == (None, [1])
+
+
+def test_reads_pass_a_task_that_waits_for_the_write_lock(other, run):
+    async def work(shared):
+        unread = await shared.execute(WIDE)
+        with other.transaction():
+            waiting = asyncio.create_task(write_async(shared.transaction(), 1))
+            await asyncio.sleep(0)
+            assert len(await unread.fetchall()) == 50
+            assert await asyncio.gather(*(shared.execute_fetchall(ALL) for _ in range(20))) == [[]] * 20
+        async with shared.transaction(read_only=True) as tx:
+            before = await tx.execute_fetchall(ALL)
+            await waiting
+            assert await asyncio.create_task(shared.execute_fetchall(ALL)) == before
+        assert await shared.execute_fetchall(ALL) == [(1,)]
+
+    run(work)
+
+
+def test_a_task_sees_the_commit_of_the_transaction_that_has_started_it(run):
+    async def work(shared):
+        async with shared.transaction() as tx:
+            await tx.execute(INSERT, [1])
+            task = asyncio.create_task(shared.execute_fetchall(ALL))
+        return await task
+
+    assert run(work) == [(1,)]
+
+
+def test_abandoned_downloads_block_nobody_and_are_bounded(node, database, connection, pool):
+    resumed = download(connection)
+    assert next(resumed) == []
+    write(connection.transaction(), 0)
+    assert (next(resumed), stored(connection)) == ([], [0])
+    gc.disable()
+    try:
+        for number in range(1, spares.FOR_SNAPSHOTS + 5):
+            cycle = [download(connection)]
+            cycle.append(cycle)
+            assert next(cycle[0]) == list(range(number))
+            write(connection, number) if number % 2 else pool.submit(write, connection.transaction(), number).result()
+    finally:
+        gc.enable()
+    with db.Client([node.address]) as client:
+        assert sum(it.database == database for it in client.sessions().sessions) == 2 + spares.FOR_SNAPSHOTS
+
+
+def test_more_snapshots_than_spares_take_turns(run):
+    async def read(shared):
+        async with shared.transaction(read_only=True) as tx:
+            return await tx.execute_fetchall(ALL)
+
+    assert run(lambda shared: asyncio.gather(*(read(shared) for _ in range(50)))) == [[]] * 50
+
+
+def test_a_snapshot_is_a_transaction(connection):
+    with connection.transaction(read_only=True) as tx:
+        with connection, tx.transaction(read_only=True) as inner:
+            rows = inner.execute(WIDE)
+        assert connection.in_transaction
+        for change in (tx.execute, tx.executescript, connection.execute, connection.load_script):
+            with pytest.raises(db.OperationalError, match="read_only"):
+                change("DELETE FROM t")
+        for end in (connection.commit, lambda: tx.execute("COMMIT"), lambda: connection.run_transaction(stored)):
+            with pytest.raises(db.ProgrammingError):
+                end()
+    assert (connection.in_transaction, len(rows.fetchall())) == (False, 50)
+    with pytest.raises(db.ProgrammingError, match="has ended"):
+        stored(tx)
+    with pytest.raises(db.OperationalError, match="has ended"):
+        write(connection.transaction(read_only=True), then=connection.rollback)
+    connection.execute(INSERT, [1])
+    with pytest.raises(db.ProgrammingError, match="of its own"):
+        in_snapshot(connection)
+
+
+def test_spares_follow_the_settings(connection, pool):
+    for size in (123, 456):
+        connection.executescript(f"PRAGMA case_sensitive_like = {size % 2}; PRAGMA busy_timeout = {size}")
+        assert in_snapshot(connection, "SELECT 'a' NOT LIKE 'A'") == [(size % 2,)]
+        with connection.transaction():
+            assert pool.submit(connection.execute, "SELECT 'a' NOT LIKE 'A'").result().fetchall() == [(size % 2,)]
+    write(connection, 5)
+    assert in_snapshot(connection, "SELECT last_insert_rowid()") == [(1,)]
+    fence = "SELECT dqlitepy_lease_fence('')"
+    assert in_snapshot(connection, fence)
+    connection.restrict("own_database")
+    with pytest.raises(db.DatabaseError, match=r"restrict|authori"):
+        in_snapshot(connection, fence)
+
+
+def test_reads_of_temporary_tables_wait(connection, pool):
+    assert in_snapshot(connection) == []
+    connection.executescript("CREATE TEMP TABLE t AS SELECT 7 AS a")
+    with connection.transaction():
+        waiting = queued(connection, pool, stored, connection)
+    assert (waiting.result(), in_snapshot(connection)) == ([7], [(7,)])
+
+
+def test_bounded_reads_see_the_connections_commits(steady, tmp_path):
+    with db.Node(free_address(), tmp_path / "own", cluster=steady.addresses) as own:
+        local = db.connect(own, read_mode="bounded:600000")
+        local.executescript("CREATE TABLE t (a)")
+        wait_until(lambda: stored(local) or own.metrics()["dqlitepy_node_bounded_reads_total"]["samples"][0]["value"])
+        for number in range(30):
+            write(local, number)
+            assert in_snapshot(local, "SELECT max(a) FROM t") == [(number,)]
+
+
+@pytest.mark.parametrize("end", ["interrupt", "close"])
+def test_a_read_on_a_spare_can_be_ended(node, database, pool, end):
+    connection = db.connect(node, database)
+    running = pool.submit(in_snapshot, connection, ENDLESS)
+    with closing(db.Client([node.address])) as client:
+        wait_until(lambda: any(it.database == database and "RECURSIVE" in str(it) for it in client.sessions().sessions))
+    getattr(connection, end)()
+    assert isinstance(running.exception(20), db.Error)
+    assert end == "close" or in_snapshot(connection) == []
+
+
+@pytest.mark.parametrize("stride", [29, pytest.param(1, marks=pytest.mark.long)])
+def test_ctrl_c_leaves_no_snapshot_behind(connection, stride):
+    for number in itertools.count(1, stride):
+        with suppress(KeyboardInterrupt), at_bytecode(number, press_ctrl_c) as counted:
+            in_snapshot(connection)
+        gc.collect(0)
+        write(connection.transaction(), number)
+        assert Context().run(in_snapshot, connection, "SELECT max(a) FROM t") == [(number,)]
+        assert not connection._spares._snapshots, counted[number - 1 : number]
+        if len(counted) < number:
+            break
