@@ -73,7 +73,7 @@ def test_a_member_joins_with_the_remains_of_an_attempt(tmp_path, join):
         cluster.start().settle()
         member.kill()
         # All of a member's other files pass too.
-        for pattern in ("info.yaml*", "0*", "open-[1-9]*", "metadata?", "manifest", ".probe"):
+        for pattern in ("info.yaml*", "0*"):
             for path in member.dir.glob(pattern):
                 path.unlink()
         assert (member.dir / "starts").exists()

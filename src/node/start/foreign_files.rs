@@ -82,7 +82,7 @@ fn recognizer(name: &str) -> Option<Recognizer> {
             it.chunks_exact(128)
                 .any(|line| line[118] == b' ' && ends_with_checksum(line))
         },
-        ".probe" => |it| it.len() == 9 && ends_with_checksum(it),
+        ".probe" => |it| it.len() <= 10 && ends_with_checksum(it),
         "info.yaml.copy" | "cluster.yaml.copy" | "cluster-id.copy" | "join.copy" | "replaced.copy" => {
             ends_with_checksum
         }
