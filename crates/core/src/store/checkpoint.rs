@@ -128,11 +128,16 @@ impl Checkpoint {
         decode(file, record).ok_or(Fault::Malformed("the snapshot"))
     }
 
+    /// Returns the number of slots that the page file must have.
+    pub(super) fn end(&self) -> u32 {
+        self.claim.0.lock().runs().last().map_or(0, |run| run.end)
+    }
+
     /// Fails if the file of database pages does not hold this checkpoint (a saved state of all databases), for example because
     /// the file is an outdated copy. Checks only the file's length and the root block of the most recently changed database.
     /// A damaged root passes if the file's header lists it. Other blocks are verified when they are read.
     pub(super) fn check_file(&self, blocks: &Blocks) -> Result<()> {
-        let end = self.claim.0.lock().runs().last().map_or(0, |run| run.end);
+        let end = self.end();
         let slots = blocks.file.as_ref().and_then(|file| file.disk.slots().ok());
         let is_readable = |tree: &Tree| {
             let access = Access::once(Wait::Disk);

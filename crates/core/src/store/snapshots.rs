@@ -45,6 +45,8 @@ pub(super) struct Snapshots {
     retained: Mutex<Vec<(u64, Arc<Claim>)>>,
     /// Whether a snapshot is being written, or the last attempt to write one has failed.
     is_behind: AtomicBool,
+    /// Whether another program has shortened the page file. The next checkpoint extends it, which hides that from a start.
+    was_cut: AtomicBool,
     /// The number of snapshots that must still be taken even if nothing is written. Such snapshots are needed after switching
     /// between memory and file storage, to make the repair of a damaged page durable, or to free disk space.
     pub(super) owed: AtomicU32,
@@ -173,6 +175,12 @@ impl Store {
         }
         self.release_deleted_snapshots();
         let previous = self.snapshots.work.lock().last.clone();
+        if previous
+            .as_ref()
+            .is_some_and(|it| file.disk.slots().is_ok_and(|slots| slots < it.end()))
+        {
+            self.snapshots.was_cut.store(true, Relaxed);
+        }
         let (checkpoint, nodes) = Checkpoint::write(&self.blocks, image, previous.as_ref())?;
         if let Some(previous) = previous {
             let mut unused = previous.claim.0.lock().clone();
@@ -310,7 +318,11 @@ impl Store {
     /// Compares the page file with the last checkpoint, as a start does.
     pub fn check_page_file(&self) -> Result<()> {
         let last = self.snapshots.work.lock().last.clone();
-        last.map_or(Ok(()), |it| it.check_file(&self.blocks))
+        last.map_or(Ok(()), |it| it.check_file(&self.blocks))?;
+        match self.snapshots.was_cut.load(Relaxed) {
+            true => Err(Fault::DamagedNode),
+            false => Ok(()),
+        }
     }
 
     pub fn owes_snapshots(&self) -> bool {

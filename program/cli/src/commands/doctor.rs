@@ -84,8 +84,8 @@ fn unwritable(directory: &str, is_running: bool) -> Option<Problem> {
     .err()?;
     (!OTHERS.contains(&error)).then(|| Problem {
         severe: is_running,
-        file: String::new(),
-        what: format!("no file can be created here, so the node cannot write or start: {error}"),
+        file: "./".to_owned(),
+        what: format!("takes no new file, so the node cannot write or start: {error}"),
         advice: "Check the disk, its mount options and the kernel's log".to_owned(),
     })
 }
