@@ -216,7 +216,7 @@ def is_refused(host):
 KINDS = ["empty", "empty", "lone", "unused", "moved", "moved unused", "clone", "moved clone"]
 
 
-@pytest.mark.parametrize(("seed",), cases([(0,), (2,), (7,)], range(24)))
+@pytest.mark.parametrize("seed", cases([(0,), (2,), (7,)], range(24)))
 def test_every_write_with_the_list_is_in_the_cluster_that_continues(make_hosts, seed):
     dice, hosts = random.Random(chosen_seed(seed)), make_hosts(3)
     kinds = dice.choices(KINDS, k=3)
@@ -288,7 +288,7 @@ def test_a_refusal_lasts_and_each_command_explains_it(make_hosts, tmp_path, kind
         assert [a for (a,) in saved.execute("SELECT a FROM t")] == rows[loser]
 
 
-@pytest.mark.parametrize(("kind",), cases([("lone",)], ["lone", "empty"]))
+@pytest.mark.parametrize("kind", cases([("lone",)], ["lone", "empty"]))
 def test_a_lone_node_takes_no_write_and_no_member_before_the_first_host_answers(make_hosts, kind):
     first, second, third = hosts = make_hosts(3)
     prepare(hosts, [kind, "lone", "empty"])
