@@ -90,23 +90,24 @@ pub(crate) static ALL: &[Setting] = &[
         .value(|it| optional(it.bind.as_ref().filter(|bind| **bind != it.address))).fixed(2, "bind address"),
     // whether a missing certificate is an error. Default: `no`; in `open`, `yes` beyond loopback
     switch("require_tls", |it, on| it.options.requires_tls = on).scope(Scope::Clients),
-    // the [certificate](../operating/security.md#setting-it-up), as a path or as PEM text. Default: `cluster.crt` in `dir`
+    // the [certificate](../operating/security.md#setting-it-up), as a path or as PEM text.
+    // Default: none; a node uses `cluster.crt`, `cluster.key` and `clients.crt` if `dir` has them
     argument("tls_cert", "dqlitepy_node_set_tls").scope(Scope::Clients)
         .value(|it| optional(it.tls.as_ref().map(|tls| tls.origins()))).fixed(3, "certificate or pool"),
-    // its key. Default: `cluster.key` in `dir`
+    // its key. Default: none
     argument("tls_key", "dqlitepy_node_set_tls").scope(Scope::Clients),
     // with `tls_cert`, the members' pool. Default: the certificates in `tls_cert`
     argument("tls_ca", "dqlitepy_node_set_tls").scope(Scope::Clients), // Reload: no
     // with `tls_cert`, the clients' pool. Default: none
     argument("tls_client_ca", "dqlitepy_node_set_tls"), // Reload: no
-    // the administrators' pool. Default: `admins.crt` in `dir`
+    // the administrators' pool. Default: `admins.crt` in `dir`, if it exists
     pool("tls_admin_ca", |it, pool| it.options.pools.administrators = Some(pool))
         .value(|it| it.options.pools.administrators.clone()), // Reload: no
-    // the readers' pool. Default: `readers.crt` in `dir`
+    // the readers' pool. Default: `readers.crt` in `dir`, if it exists
     pool("tls_reader_ca", |it, pool| it.options.pools.readers = Some(pool))
         .value(|it| it.options.pools.readers.clone()), // Reload: no
-    // whether a node with TLS [also accepts plain connections](../operating/security.md#moving-a-cluster-to-tls).
-    // Default: `no` for a new directory
+    // whether a node with TLS [also accepts plain connections](../operating/security.md#moving-a-cluster-to-tls); `no` also demands
+    // a certificate. Default: none; a new directory with a certificate refuses them
     switch("tls_plain", |it, on| it.accepts_plain = Some(on))
         .value(|it| text((it.tls.is_some() || !it.is_complete) && it.accepts_plain == Some(true))).fixed(4, "tls_plain"),
     // the [storage mode](../operating/storage.md): `memory` or `file`.
@@ -130,7 +131,8 @@ pub(crate) static ALL: &[Setting] = &[
     // whether a start moves damaged files aside. Default: `yes`
     switch("auto_recovery", |it, on| it.options.auto_recovery = on)
         .value(|it| text(it.options.auto_recovery)).fixed(9, "auto_recovery"),
-    // the leader's [wait for the write lock](limits.md#time-limits); in `open` it also limits retries. Default: 5000
+    // the leader's [wait for the write lock](limits.md#time-limits); in `open` it also limits retries.
+    // Default: none; the leader waits for 5 s, and a session retries for 10 s
     parsed("busy_timeout_ms", |it, to| to.number().map(|ms| it.options.busy_timeout_ms = ms))
         .value(|it| text(it.options.busy_timeout_ms)).reloadable(10, "busy timeout"),
     // the one-way latency that determines raft's timers. Default: none
@@ -177,14 +179,14 @@ pub(crate) static ALL: &[Setting] = &[
         .value(|it| text(it.options.caller_threads)),
     // the longest wait for the node's start. Default: 30000
     parsed("start_timeout_ms", |it, to| to.number().map(|ms| it.options.start_timeout.set(ms)))
-        .value(|it| text(it.options.start_timeout.own_ms())),
+        .value(|it| text(it.options.start_timeout.get().as_millis())),
     // the longest wait for its stop, except at a shared node's exit. Default: 30000
     parsed("stop_timeout_ms", |it, to| to.number().map(|ms| it.options.stop_timeout.set(ms)))
-        .value(|it| text(it.options.stop_timeout.own_ms())),
+        .value(|it| text(it.options.stop_timeout.get().as_millis())),
     // a text in the node's status. Default: none
     parsed("note", |it, to| note(to).map(|note| *it.options.note.lock() = note))
         .value(|it| text(it.options.note.lock())),
-    // whether the host's processes [share the node](../using/workers.md). Default: `yes`
+    // whether the host's processes [share the node](../using/workers.md). Default: `yes`, except with port 0
     argument("shared", "dqlitepy_node_set_shared").scope(Scope::Open), // Reload: no
 ];
 

@@ -66,7 +66,7 @@ fn bad_addresses_say_what_where_why_and_the_right_form() {
         ("a b:9001", "blank"),
         ("127.0.0.1 :9001", "blank"),
         ("a\0b:9001", "control"),
-        ("http://db:9001", "brackets"),
+        ("http://db:9001", "URL"),
         ("db/x:9001", "characters"),
         ("d\u{fc}:9001", "characters"),
         ("-db:9001", "'-'"),
