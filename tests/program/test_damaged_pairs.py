@@ -57,7 +57,14 @@ def harm(path, kind, rng):
         at = damage.position(data, rng) // 4096 * 4096
         path.write_bytes((data[:at] + BAD * 512 + data[at + 4096 :])[: len(data)])
     else:
-        damage.put(path, damage.KINDS[kind](path.read_bytes(), rng))
+        data = path.read_bytes()
+        results = (damage.KINDS[kind](data, rng) for _ in range(1000))
+        # A node would dial a changed address, which may be a stranger's.
+        damage.put(path, next(it for it in results if addresses_in(it or b"") <= addresses_in(data)))
+
+
+def addresses_in(data):
+    return set(re.findall(rb"Address:.*", data))
 
 
 def insert(cluster, numbers):
@@ -155,6 +162,8 @@ class Trial:
             advice, commands = self.doctor()
         for command in commands:
             subprocess.run(["sh", "-c", command], check=True, timeout=60)
+        for path in self.dir.glob("corrupt-*"):
+            path.unlink()
         text = " ".join(advice.values())
         options = re.search(r"start the node with (--address \S+ --id \d+)", text)
         return text, options[1].split() if options else []
@@ -195,6 +204,7 @@ class Trial:
         """The only intact copy returns last. Until then the others either wait, or serve all rows."""
         mark, end = self.dir / "in-doubt", damage.inspect(self.members[0].dir)["last_index"]
         with self.serving(2):
+            wait_until(lambda: mark.exists() or "is the leader" in self.log(), 60, self.log)
             assert mark.exists() or self.rows() in (ROWS, None)
             with self.serving(1):
                 wait_until(lambda: not mark.exists() and damage.inspect(self.dir)["last_index"] >= end, 60, self.log)
@@ -219,9 +229,15 @@ def trial_of(written, bad_blocks, tmp_path_factory, tmp_path):
 
 
 def check_all(trial, cases):
+    failures = []
     for case in cases:
         trial.damage(case)
-        trial.check_lone() if len(trial.members) == 1 else trial.check_member()
+        try:
+            trial.check_lone() if len(trial.members) == 1 else trial.check_member()
+        except AssertionError as error:
+            failures.append(f"{case}: {error}")
+    if failures:
+        pytest.fail("\n".join(failures))
 
 
 @pytest.mark.parametrize(("mode", "size", "count"), [("memory", 1, 6), ("packed", 1, 6), ("packed", 3, 2)])
