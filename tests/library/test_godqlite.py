@@ -12,6 +12,7 @@ from dqlitepy import Client, Node, NodeError
 from support import godqlite
 import support
 from support.harness import Cluster
+from support.program import run
 
 
 ENDS = {"stopped": signal.SIGTERM, "killed": signal.SIGKILL}
@@ -226,3 +227,19 @@ def test_shell_dump_and_weight(go, node, tmp_path):
     assert go.shell(node.address, "test.db", f".weight {node.address} 7")[0] == 0
     code, out, err = go.shell(node.address, "test.db", f".describe {node.address}")
     assert "7" in out, out + err
+
+
+@pytest.mark.parametrize("is_stranger", [False, True])
+def test_our_directory_leads_to_their_node_only_if_that_has_its_member(go, tmp_path, address, is_stranger):
+    """Their node reports no cluster id."""
+    directory = tmp_path / ("shop" if is_stranger else address)
+    node = ours(address, directory)
+    node.exec("CREATE TABLE t (a)")
+    node.stop()
+    support.end(node)
+    demo = godqlite.Demo(go, tmp_path, address)
+    try:
+        done = run("--timeout", 2 if is_stranger else 30, directory, "demo", "SELECT key FROM model")
+    finally:
+        demo.end()
+    assert ("demo-is-ready" in done.stdout, "another cluster" in done.stderr) == (not is_stranger, is_stranger), done

@@ -6,13 +6,15 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::client::{Expected, Membership};
+use crate::client::{Expected, Identity, Membership, ask_unless_absent, introduce};
 use crate::error::Result;
 use crate::limits;
+use crate::net::Address;
 use crate::node::directory::cluster_identity::ClusterIdentity;
 use crate::node::directory::disk_probe::DiskProbe;
 use crate::node::directory::files;
 use crate::node::directory::inspect::addresses;
+use crate::tls::Tls;
 
 /// How long ids are used before the directory is read again.
 const FRESH: Duration = Duration::from_millis(200);
@@ -53,4 +55,16 @@ pub(crate) fn follow(dir: &Path) -> Expected {
         *last = (found.or(last.0), Instant::now());
         last.0
     }))
+}
+
+/// Returns true if the node at `address` proves that its cluster is unrelated to that of `dir`, even by a recovery. Node ids cannot
+/// show this, because they are derived from addresses.
+pub(crate) fn is_stranger(dir: &Path, address: &str, tls: Option<&Tls>) -> bool {
+    let lineage = |it: Identity| [vec![it.id], it.recovered_from()].concat();
+    let compare = || {
+        let ours = lineage(ClusterIdentity::load(dir).get()?);
+        let node = ask_unless_absent(&Address::parse_peer(address, "address").ok()?, tls, introduce).ok()??;
+        Some(lineage(node.identity?).iter().all(|id| !ours.contains(id)))
+    };
+    compare().unwrap_or(false)
 }

@@ -177,7 +177,9 @@ fn check_gone(config: &Config, former: &Entry) -> Result<()> {
     let listed = ask_unless_absent(&address, config.tls.as_deref(), members)
         .map_err(|error| error.at(format!("node {} may still run at its former address", former.id)))?;
     let is_former = |member: &Member| (member.id, &member.address) == (former.id, &former.address);
-    if !listed.iter().flatten().any(is_former) {
+    if !listed.iter().flatten().any(is_former)
+        || target::is_stranger(&config.dir, &former.address, config.tls.as_deref())
+    {
         return Ok(());
     }
     Err(Error::misuse(format!(

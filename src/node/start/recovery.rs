@@ -8,6 +8,7 @@ use crate::net::Address;
 use crate::node::config::Config;
 use crate::node::directory::files::{self, Entry, Join};
 use crate::node::directory::inspect::inspect;
+use crate::node::directory::target::is_stranger;
 use crate::node::start::lists;
 
 /// The state that another node reports: its leader, its member list, and whether that node may vote.
@@ -49,9 +50,9 @@ fn check_others(config: &Config, others: &[String], former: Option<&Entry>) -> R
     };
     let mut running = Vec::new();
     for other in others {
+        // The former address of a container often passes to an unrelated node.
+        let is_former = former.is_some_and(|former| former.address == *other);
         let Some(answer) = ask(other)? else {
-            // The former address of a container often passes to an unrelated node.
-            let is_former = former.is_some_and(|former| former.address == *other);
             if !is_former && has_other_tls(other, config.tls.as_deref()) && !lists::is_founder(config, other) {
                 return Err(Error::misuse(format!(
                     "a node runs at {other} and may lead the cluster, but cannot be asked with this node's TLS settings. \
@@ -61,6 +62,9 @@ fn check_others(config: &Config, others: &[String], former: Option<&Entry>) -> R
             }
             continue;
         };
+        if is_former && is_stranger(&config.dir, other, config.tls.as_deref()) {
+            continue;
+        }
         let leader = &answer.leader;
         if ask(leader)?.is_some_and(|named| named.leader == *leader) {
             return Err(Error::misuse(format!(

@@ -1,0 +1,310 @@
+"""Two projects use one address. The shop is stopped and the blog runs, and nothing that names the shop may reach the blog."""
+
+import contextlib
+import ctypes
+import fcntl
+import json
+import os
+import re
+import shlex
+import shutil
+import signal
+import sqlite3
+import subprocess
+import sys
+from pathlib import Path
+from types import SimpleNamespace
+
+import libdqlitepy
+import pytest
+from support import PROGRAM, free_address, wait_until
+from support.program import run
+from support.sharing import Interpreter, Raised
+
+REFUSAL = "another cluster than that of the data directory"
+READ, WRITE = "SELECT * FROM t", "INSERT INTO t VALUES ('stray')"
+
+
+def output(*words):
+    done = run(*words)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+@contextlib.contextmanager
+def running(log, *words):
+    with open(log, "w") as file, subprocess.Popen([PROGRAM, *map(str, words)], stdout=file, stderr=file) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+@contextlib.contextmanager
+def serving(directory, address, *options):
+    log = Path(f"{directory}.log")
+    with running(log, "serve", directory, "--address", address, *options) as process:
+        wait_until(lambda: " serves " in log.read_text(), 30, log.read_text)
+        yield process
+
+
+def fill(directory, row):
+    output("--create", directory, "app.db", f"CREATE TABLE t(a PRIMARY KEY); INSERT INTO t VALUES ('{row}')")
+
+
+def members(cluster):
+    return json.loads(output("status", "--json", cluster))["members"]
+
+
+@contextlib.contextmanager
+def elected(directory):
+    """Holds the lock of a worker that is about to start the node, so that all others are clients."""
+    descriptor = os.open(directory, os.O_RDONLY)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX)
+        yield
+    finally:
+        os.close(descriptor)
+
+
+@pytest.fixture(scope="module", params=["plain", "TLS"])
+def projects(request, tmp_path_factory):
+    """With TLS both have the same secret, so that only the ids tell them apart."""
+    work, address = tmp_path_factory.mktemp("projects"), free_address()
+    output("secret", work / "secret")
+    tls = ["--tls-secret", work / "secret"] * (request.param == "TLS")
+    output("run", "--databases", work / "shop", "--address", address, *tls, "--", sys.executable, "-c", "")
+    [shop] = [it.parent for it in (work / "shop").glob("*/info.yaml")]
+    with serving(shop, address, *tls):
+        fill(shop, "order")
+        output("backup", shop, work / "store")
+        time = re.findall(r"\d{4}-[\d-]+T[\d:.]+Z", output("backup", "--list", "--json", work / "store"))[-1]
+        output(shop, "app.db", "INSERT INTO t VALUES ('mistake')")
+        output("backup", shop, work / "store")
+    output("marker", work / "marker", "--database", "app.db", "--dir", shop, "--address", address, "--timeout-ms", 1000)
+    (work / "shop.toml").write_text(f'dir = "{shop}"\naddress = "{address}"\n')
+    with contextlib.closing(sqlite3.connect(work / "plain.db")) as plain:
+        plain.execute("CREATE TABLE t(a)")
+    with serving(work / "blog", address, *tls):
+        fill(work / "blog", "blog post")
+        yield SimpleNamespace(work=work, shop=shop, address=address, time=time, unused=free_address())
+
+
+@pytest.fixture
+def scene(projects, isolated, monkeypatch):
+    """Fails if the case changes the blog's log or the shop's store."""
+
+    def state():
+        return members("blog")[0]["last_index"], sorted(Path("store").rglob("*"))
+
+    monkeypatch.chdir(projects.work)
+    before = state()
+    yield projects
+    assert state() == before
+
+
+COMMANDS = [
+    f"{{shop}} app.db '{READ}'",
+    "{shop} app.db 'DELETE FROM t'",
+    "./marker app.db .dump",
+    "status --check {shop}",
+    "status --check shop",
+    "status --check {shop}/cluster.yaml",
+    "status --check ./marker",
+    "status --check --config shop.toml",
+    "status --json {shop}",
+    "status --check {shop} --backup store",
+    "sessions {shop}",
+    "end {shop} 1 --yes",
+    "databases {shop}",
+    "changes {shop} app.db --initial --once --state feed",
+    "backup {shop} store",
+    "restore {shop} store --yes",
+    "restore {shop} store --database app.db --missing-rows t --yes",
+    "diff store --database app.db --from now --live {shop}",
+    "undo {shop} store --database app.db --from {time} --to now --yes",
+    "add {shop} {unused} --id 7 --yes",
+    "remove {shop} {address} --yes",
+    "assign {shop} {address} voter --yes",
+    "transfer {shop} {address} --yes",
+    "activate {shop} {address}",
+    "delete {shop} app.db --yes",
+    "secret secret --rotate add --cluster {shop} --timeout 1",
+    "convert plain.db --dir {shop} --address {address}",
+]
+# These start the shop's node.
+STARTING = ["serve {shop}", "run --databases shop -- true", "folder list shop", "folder purge shop --yes", "folder export shop"]
+
+
+def test_the_tables_have_every_command():
+    listed = output("--help").split("Without a command")[0].splitlines()
+    commands = {line.split()[0] for line in listed if line.startswith("  ") and line[2] != " "}
+    offline = {"marker", "init", "join", "invite", "uninit", "certs", "token", "doctor", "extract", "help", "completions"}
+    assert commands - {line.split()[0] for line in COMMANDS + STARTING} == offline | {"move", "recover"}
+
+
+@pytest.mark.parametrize("line", COMMANDS + STARTING)
+def test_a_command_refuses_the_stranger(scene, line):
+    with elected(scene.shop) if line.startswith("convert") else contextlib.nullcontext():
+        done = run(*shlex.split(line.format(**vars(scene))))
+    said = done.stdout + done.stderr
+    assert done.returncode != 0 and ("in use" if line in STARTING else REFUSAL) in said, said
+    assert "blog post" not in said and "Check the certificate" not in said
+    if "--json" in line:
+        assert [it["reachable"] for it in json.loads(done.stdout)["members"]] == [False] and "app.db" not in said
+
+
+PRELUDE = """
+import asyncio, sqlite3, urllib.parse
+query = urllib.parse.urlencode(keys)
+def extension(name):
+    db.register_vfs()
+    connection = sqlite3.connect(name, uri=True, isolation_level=None)
+    def execute(sql):
+        try:
+            return connection.execute(sql).fetchall()
+        except sqlite3.Error:
+            raise RuntimeError(connection.execute("PRAGMA dqlitepy_error").fetchone()[0])
+    return execute
+async def awaited(sql):
+    import libdqlitepy.aio
+    await (await db.aio.open("app.db", autocommit=True, **keys)).execute(sql)
+def alchemy(sql):
+    import sqlalchemy
+    with sqlalchemy.create_engine("libdqlitepy:///app.db?" + query).begin() as connection:
+        connection.exec_driver_sql(sql)
+def django(sql):
+    from django.conf import settings
+    from django.db import connection
+    settings.configure(DATABASES={"default": {"ENGINE": "libdqlitepy.django", "NAME": "app.db", "OPTIONS": keys}})
+    connection.cursor().execute(sql)
+"""
+INTERFACES = {
+    "open": "db.open('app.db', autocommit=True, **keys).execute(sql)",
+    "open with a marker": "db.open('marker', autocommit=True).execute(sql)",
+    "asyncio": "asyncio.run(awaited(sql))",
+    "SQLAlchemy": "alchemy(sql)",
+    "Django": "django(sql)",
+    "extension": "extension('file:app.db?vfs=dqlitepy&' + query)(sql)",
+    "extension with a marker": "extension('marker')(sql)",
+    "bounded read": f"extension('file:marker?read_mode=bounded:60000')({READ!r})",
+}
+
+
+@contextlib.contextmanager
+def worker(directory, address, **keys):
+    with contextlib.closing(Interpreter()) as process:
+        process(f"keys, sql = {dict(keys, dir=str(directory), address=address)}, {WRITE!r}\n{PRELUDE}")
+        yield process
+
+
+@pytest.mark.parametrize("interface", INTERFACES)
+def test_an_interface_refuses_the_stranger(scene, interface):
+    with elected(scene.shop), worker(scene.shop, scene.address, timeout_ms=1000) as process:
+        with pytest.raises(Raised, match=REFUSAL):
+            process(INTERFACES[interface])
+
+
+def test_the_list_of_the_c_function_refuses_the_stranger(scene):
+    library, text = libdqlitepy._lib, ctypes.c_char_p()
+    assert library.dqlitepy_directory_cluster(bytes(scene.shop), ctypes.byref(text)) == 0
+    listed = text.value.decode()
+    library.dqlitepy_free(text)
+    tls = ["--tls-secret", "secret"] * (scene.shop / "cluster.crt").exists()
+    assert listed.startswith(f"{scene.address},member=") and REFUSAL in run(*tls, listed, "app.db", WRITE).stderr
+
+
+def test_a_directory_without_an_id_and_a_plain_list_trust_the_address(scene, tmp_path):
+    shutil.copytree(scene.shop, tmp_path / "old", ignore=shutil.ignore_patterns("cluster-id*"))
+    assert "blog post" in output(tmp_path / "old", "app.db", READ)
+    assert "blog post" in output(shutil.copy(scene.shop / "cluster.yaml", scene.shop / "other.yaml"), "app.db", READ)
+
+
+@pytest.mark.usefixtures("isolated")
+@pytest.mark.parametrize("is_deleted", [False, True], ids=["kept", "deleted"])
+def test_a_connection_that_outlives_its_node_waits_for_its_own_cluster(is_deleted):
+    address = free_address()
+    os.mkdir("shop")
+    with elected("shop"), worker("shop", address, timeout_ms=2000) as process:
+        # The directory has no id yet.
+        process("execute = extension('file:app.db?vfs=dqlitepy&' + query)")
+        with serving("shop", address):
+            fill("shop", "order")
+            assert process(f"execute({READ!r})") == [["order"]]
+        if is_deleted:
+            os.rename("shop", "gone")
+        with serving("blog", address):
+            fill("blog", "post")
+            with pytest.raises(Raised, match=REFUSAL):
+                process("execute(sql)")
+        with serving("gone" if is_deleted else "shop", address):
+            assert process(f"execute({READ!r})") == [["order"]]
+
+
+@pytest.mark.usefixtures("isolated")
+def test_a_running_backup_skips_the_stranger_and_follows_a_recovery():
+    def stored():
+        Path("copy.db").unlink(missing_ok=True)
+        if run("restore", "store", "--output", "copy.db").returncode == 0:
+            with contextlib.closing(sqlite3.connect("copy.db")) as copy:
+                return [row for (row,) in copy.execute(READ)]
+
+    address, log = free_address(), Path("backup.log")
+    with contextlib.ExitStack() as stack:
+        with serving("shop", address):
+            fill("shop", "order")
+            stack.enter_context(running(log, "backup", "--follow", "shop", "store"))
+            wait_until(lambda: stored() == ["order"], 30, log.read_text)
+        with serving("blog", address):
+            fill("blog", "post")
+            wait_until(lambda: REFUSAL in log.read_text(), 30, log.read_text)
+        assert stored() == ["order"]
+        output("recover", "shop", "--yes")
+        with serving("shop", address):
+            output("shop", "app.db", "INSERT INTO t VALUES ('recovered')")
+            wait_until(lambda: stored() == ["order", "recovered"], 60, log.read_text)
+
+
+def test_the_shop_can_leave_the_port_to_the_stranger(scene, tmp_path):
+    shop = shutil.copytree(scene.shop, tmp_path / "shop")
+    output("move", shop, "--address", scene.unused, "--yes")
+    with serving(shop, scene.unused):
+        assert "order" in output(shop, "app.db", READ)
+
+
+def test_a_copy_that_was_recovered_for_a_drill_is_a_stranger(scene, tmp_path):
+    drill, marker = shutil.copytree(scene.shop, tmp_path / "drill"), tmp_path / "app.db"
+    output("recover", drill, "--address", scene.unused, "--yes")
+    marker.write_text(f"dqlitepy marker 1\ndir = {scene.shop}\naddress = {scene.unused}\nend\n")
+    with serving(drill, scene.unused):
+        assert REFUSAL in run(marker, "app.db", WRITE).stderr
+
+
+@contextlib.contextmanager
+def three(name, addresses):
+    """Yields with the third member stopped."""
+    with contextlib.ExitStack() as stack:
+        for number, address in enumerate(addresses):
+            options = ["--cluster", ",".join(addresses), "--bootstrap", "never" if number else "force"]
+            last = stack.enter_context(serving(f"{name}{number}", address, *options))
+        wait_until(lambda: [it["role"] for it in members(addresses[0])] == ["voter"] * 3, 30)
+        last.send_signal(signal.SIGTERM)
+        last.wait(30)
+        yield
+
+
+@pytest.mark.usefixtures("isolated")
+def test_a_member_is_not_mistaken_for_that_of_a_cluster_with_the_same_addresses():
+    *addresses, new = (free_address() for _ in range(4))
+    # An empty node would become the missing member.
+    with serving("lone", addresses[2]):
+        fill("lone", "post")
+    with three("shop", addresses), serving("lone", addresses[2]):
+        with contextlib.closing(libdqlitepy.connect(addresses=addresses[2:], database="app.db")) as reader:
+            reader.execute(READ).fetchall()
+            done = run("sessions", "shop0")
+            assert "app.db" not in done.stdout and "another cluster" in done.stderr, done
+    with three("blog", addresses):
+        assert REFUSAL in run("move", "shop2", "--address", new, "--yes").stderr
+        assert "no data is lost" not in output("recover", "shop2", "--address", new, "--dry-run")
+        assert sorted(it["address"] for it in members("blog0")) == sorted(addresses)
