@@ -25,7 +25,7 @@ struct Bulk {
 }
 
 impl Bulk {
-    /// The bytes above which a command is large. Below, the commit itself costs more than packing.
+    /// The bytes above which a command is large. Ordinary transactions stay below, and gain most from packing.
     const LARGE: usize = 16 * PAGE_SIZE;
     /// Only the first `TRIED` of each `ROUND` large commands are packed. One is too few, because it may only fill the slots.
     const TRIED: usize = 2;
