@@ -1,7 +1,8 @@
 """Any two files of a data directory are removed, cut, flipped or unreadable.
 
 A lone node then has all acknowledged writes or refuses, a cluster with one intact copy loses nothing, and doctor agrees. The long
-cases take every pair of files, with DQLITEPY_TEST_HARMS of the 16 pairs of harms (default: 1). raft_log/tests/pairs.rs always has all.
+cases take every pair of files, with DQLITEPY_TEST_HARMS of the 16 pairs of harms (default: 1).
+For the log store's files, raft_log/tests/pairs.rs always has all.
 """
 
 import itertools
