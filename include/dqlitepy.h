@@ -1546,6 +1546,62 @@ int dqlitepy_session_restrict(dqlitepy_handle session,
 int dqlitepy_session_set_idle_lock_timeout(dqlitepy_handle session,
                                            unsigned int msecs);
 
+/**
+ * Prepares a statement without asking the leader, as for dqlitepy_session_run_whole. Its run reports the errors in its text.
+ *
+ * @param session the session
+ * @param sql exactly one statement; otherwise as for dqlitepy_session_exec
+ * @param sql_size as for dqlitepy_session_exec
+ * @param statement_out receives the statement, which the caller ends with dqlitepy_statement_finalize; 0 on failure
+ * @note Does not block.
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_NOMEM, DQLITEPY_SHUTDOWN or DQLITEPY_STOPPED
+ * @since 0.9.0
+ */
+int dqlitepy_session_prepare_unchecked(dqlitepy_handle session,
+                                       const char *sql,
+                                       int64_t sql_size,
+                                       dqlitepy_handle *statement_out);
+
+/**
+ * Runs statements with their bound values as one transaction: all or none, and exactly once across a failover.
+ *
+ * The transaction need not wait until earlier commits are durable, and takes one round trip for up to 64 KiB of statements and of
+ * results. With DDL, a PRAGMA, a savepoint or a leader before 0.9, the statements are sent one by one. A list that only reads takes no
+ * write lock. The limit of dqlitepy_session_set_max_result applies to all results together.
+ *
+ * @param session a session without a transaction. It has none afterwards either
+ * @param statements `count` statements of this session, as from dqlitepy_session_prepare_unchecked
+ * @param count the number of statements
+ * @param rows_out receives `count` results as of dqlitepy_statement_run, which are wholly in memory. The caller closes each with
+ *   dqlitepy_rows_close. All are 0 on failure; may be NULL
+ * @param failed_out receives the position, from 0, of the statement that has caused the error, or else -1; may be NULL
+ * @note Blocks as dqlitepy_session_exec, with one timeout for all statements.
+ * @return DQLITEPY_OK: committed once. DQLITEPY_UNKNOWN: perhaps committed. DQLITEPY_MISUSE: a transaction is open, or a statement
+ *   begins or ends one, and nothing has run. Otherwise as dqlitepy_session_exec, and nothing was changed
+ * @since 0.9.0
+ */
+int dqlitepy_session_run_whole(dqlitepy_handle session,
+                               const dqlitepy_handle *statements,
+                               uint64_t count,
+                               dqlitepy_handle *rows_out,
+                               int64_t *failed_out);
+
+/**
+ * Lets BEGIN IMMEDIATE take the write lock before earlier commits are durable, so that transactions share their replication.
+ *
+ * A write's count and rowid are then final only when COMMIT has succeeded. A host that is cut off can lose more open transactions,
+ * and the lock no longer implies that another process sees all earlier commits. Leaders before 0.9 make the session wait as usual.
+ *
+ * @param session the session
+ * @param is_on 0 switches it off, which is the default unless the environment variable DQLITEPY_PIPELINED_COMMITS says yes
+ * @note Blocks only while another thread uses the session.
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_TIMEOUT, DQLITEPY_SHUTDOWN, DQLITEPY_STOPPED, or DQLITEPY_MISUSE
+ *   inside a transaction
+ * @since 0.9.0
+ */
+int dqlitepy_session_set_pipelined_commits(dqlitepy_handle session,
+                                           int is_on);
+
 /* ======== Applications - prepared statements ======== */
 
 /**
@@ -2937,6 +2993,18 @@ int dqlitepy_client_cluster(dqlitepy_handle handle, char **json_out);
  * @since 0.2.0
  */
 int dqlitepy_node_recover(dqlitepy_handle handle);
+
+/**
+ * Finds out whether dqlitepy_node_recover would refuse the node's settings, its address, or the state of the other members.
+ *
+ * It changes nothing, and does not look for damaged files.
+ *
+ * @param handle a node that is not running
+ * @note Blocks for some seconds for each member that does not answer, and cannot be interrupted.
+ * @return as dqlitepy_node_recover
+ * @since 0.9.0
+ */
+int dqlitepy_node_check_recovery(dqlitepy_handle handle);
 
 /**
  * Starts a member of a cluster at a new address, for example after a new DHCP lease or in a new container. Call this function

@@ -133,6 +133,7 @@ static const struct callee {
 	CALLEE(node_start, "in"),
 	CALLEE(node_handover, "in"),
 	CALLEE(node_recover, "in"),
+	CALLEE(node_check_recovery, "in"),
 	CALLEE(node_change_address, "in"),
 	CALLEE(node_stop, "in"),
 	CALLEE(node_destroy, "vn"),

@@ -147,6 +147,19 @@ pub extern "C" fn dqlitepy_node_recover(handle: dqlitepy_handle) -> c_int {
     })
 }
 
+/// Finds out whether dqlitepy_node_recover would refuse the node's settings, its address, or the state of the other members.
+///
+/// It changes nothing, and does not look for damaged files.
+///
+/// @param handle a node that is not running
+/// @note Blocks for some seconds for each member that does not answer, and cannot be interrupted.
+/// @return as dqlitepy_node_recover
+/// @since 0.9.0
+#[unsafe(no_mangle)]
+pub extern "C" fn dqlitepy_node_check_recovery(handle: dqlitepy_handle) -> c_int {
+    guard_on(handle, || object::<Node>(handle)?.check_recovery())
+}
+
 /// Starts a member of a cluster at a new address, for example after a new DHCP lease or in a new container. Call this function
 /// once instead of dqlitepy_node_start.
 ///

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import shutil
 import socket
 from pathlib import Path
 
@@ -12,8 +13,14 @@ from stores import Folder, fails, ok, sql
 from support import host_and_port, wait_until
 from support.harness import Cluster
 from support.program import all_vote, run, servers, status
+from wrong_clock import DAY, WrongClock
 
 pytestmark = pytest.mark.usefixtures("isolated")
+
+
+def listens(address: str) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(host_and_port(address)) == 0
 
 
 def test_writes_that_only_the_store_has_come_back(folder: Folder, tmp_path: Path) -> None:
@@ -46,13 +53,38 @@ def test_writes_that_only_the_store_has_come_back(folder: Folder, tmp_path: Path
         wait_until(lambda: "earlier cluster" not in run("status", survivor.address).stderr, 30, "the end of the warning")
 
 
-def test_an_unusable_certificate_is_no_damage_of_the_log(node: Cluster) -> None:
+def test_an_expired_certificate_is_no_damage_of_the_log(node: Cluster, tmp_path: Path) -> None:
+    def certify() -> None:
+        ok("certs", tmp_path / "certs", name := host_and_port(node.list)[0], "--days=10")
+        shutil.copytree(tmp_path / "certs" / name, node[1].dir, dirs_exist_ok=True)
+
+    sql(node, "CREATE TABLE t AS SELECT 'kept' AS a")
     assert node[1].stop() == 0
-    for name in "cluster.crt", "cluster.key":
-        (node[1].dir / name).write_text("unusable")
-    message = fails("recover", node[1].dir, "--yes")
-    assert "run dqlitepy certs again" in message
-    assert "directory out" not in message
+    with WrongClock(tmp_path).applied(-20 * DAY):
+        certify()
+    for option in "--dry-run", "--yes":
+        problem, advice = fails("recover", node[1].dir, option).replace(str(tmp_path), "").split("What to do", 1)
+        assert "expired" in problem and "damaged" not in problem
+        assert "run dqlitepy certs again" in advice and "directory out" not in advice
+    certify()
+    ok("recover", node[1].dir, "--yes")
+    node[1].serve()
+    node[1].wait_for_log(" serves ")
+    assert ok(node[1].dir, "app.db", "SELECT a FROM t").strip() == "kept"
+
+
+def test_a_dry_run_accepts_an_emptied_host_that_waits_to_found(tmp_path: Path) -> None:
+    with servers(tmp_path, 3) as cluster:
+        survivor, emptied, _ = cluster.nodes
+        for member in cluster.nodes:
+            member.kill()
+        shutil.rmtree(emptied.dir)
+        emptied.serve(None, "--bootstrap", "unanimous")
+        wait_until(lambda: listens(emptied.address), 30, emptied.log)
+        before = {path: path.stat().st_mtime_ns for path in survivor.dir.rglob("*")}
+        ok("recover", survivor.dir, "--dry-run")
+        assert {path: path.stat().st_mtime_ns for path in survivor.dir.rglob("*")} == before
+        ok("recover", survivor.dir, "--yes")
 
 
 def test_a_dry_run_refuses_an_address_that_the_recovery_refuses(node: Cluster) -> None:

@@ -55,7 +55,7 @@ def test_a_cluster_with_stalled_members_is_not_recovered(three):
     stopped.kill()
     for other in others:
         other.worker.pause()
-    assert "cannot be asked" in run("recover", "--dry-run", stopped.dir).stderr
+    assert STALLED in run("recover", "--dry-run", stopped.dir).stderr
     done = run("recover", "--yes", stopped.dir)
     assert done.returncode != 0
     assert STALLED in done.stderr

@@ -192,6 +192,9 @@ unsafe extern "C" {
     pub(crate) fn dqlitepy_session_leader(session: u64, address_out: *mut *mut c_char) -> c_int;
     pub(crate) fn dqlitepy_session_restrict(session: u64, restriction: c_int) -> c_int;
     pub(crate) fn dqlitepy_session_set_idle_lock_timeout(session: u64, msecs: c_uint) -> c_int;
+    pub(crate) fn dqlitepy_session_prepare_unchecked(session: u64, sql: *const c_char, sql_size: i64, statement_out: *mut u64) -> c_int;
+    pub(crate) fn dqlitepy_session_run_whole(session: u64, statements: *const u64, count: u64, rows_out: *mut u64, failed_out: *mut i64) -> c_int;
+    pub(crate) fn dqlitepy_session_set_pipelined_commits(session: u64, is_on: c_int) -> c_int;
     pub(crate) fn dqlitepy_statement_parameter_count(statement: u64, count_out: *mut c_int) -> c_int;
     pub(crate) fn dqlitepy_statement_parameter_index(statement: u64, name: *const c_char, index_out: *mut c_int) -> c_int;
     pub(crate) fn dqlitepy_statement_parameter_name(statement: u64, index: c_int, name_out: *mut *mut c_char) -> c_int;
@@ -271,6 +274,7 @@ unsafe extern "C" {
     pub(crate) fn dqlitepy_client_leader(handle: u64, address_out: *mut *mut c_char) -> c_int;
     pub(crate) fn dqlitepy_client_cluster(handle: u64, json_out: *mut *mut c_char) -> c_int;
     pub(crate) fn dqlitepy_node_recover(handle: u64) -> c_int;
+    pub(crate) fn dqlitepy_node_check_recovery(handle: u64) -> c_int;
     pub(crate) fn dqlitepy_node_change_address(handle: u64) -> c_int;
     pub(crate) fn dqlitepy_node_interrupt(handle: u64) -> c_int;
     pub(crate) fn dqlitepy_node_state(handle: u64, json_out: *mut *mut c_char) -> c_int;

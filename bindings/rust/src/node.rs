@@ -135,6 +135,12 @@ impl Node {
         check(unsafe { ffi::dqlitepy_node_recover(self.handle) })
     }
 
+    /// Fails if [`recover`](Self::recover) would refuse the address or the state of the other members. Changes nothing. Since 0.9.0.
+    pub fn check_recovery(&self) -> Result<()> {
+        // SAFETY: the function takes any number.
+        check(unsafe { ffi::dqlitepy_node_check_recovery(self.handle) })
+    }
+
     /// Starts a member at an address that its cluster does not know yet. The leader replaces the old one.
     pub fn change_address(&self) -> Result<()> {
         // SAFETY: the function takes any number.

@@ -27,7 +27,7 @@ use crate::node::directory::disk_probe::DiskProbe;
 use crate::node::directory::{files, target, tls_settings};
 use crate::node::handle::backend::Backend;
 use crate::node::instance::{Instance, end_of_drain};
-use crate::node::launch::{Launch, Started};
+use crate::node::launch::{Launch, Started, check_recovery};
 use crate::wire::LeaderPriority;
 
 pub(crate) struct Node {
@@ -201,6 +201,14 @@ impl Node {
     /// Starts the node as the only member of its cluster, with the data that it has.
     pub(crate) fn recover(&self) -> Result<()> {
         self.start_to(Goal::Recover)
+    }
+
+    pub(crate) fn check_recovery(&self) -> Result<()> {
+        if let Phase::Running(_) | Phase::Starting(..) = *self.phase() {
+            return Err(Error::misuse(format!("the node is running{}", Goal::Recover.advice())));
+        }
+        let config = self.config.lock().clone();
+        check_recovery(&config)
     }
 
     /// Starts an existing member at a new address, and has the cluster update its member list.

@@ -50,6 +50,26 @@ pub(crate) fn complete(config: &Config) -> Result<Config> {
     Ok(config)
 }
 
+/// Runs those steps of a recovery that change nothing.
+pub(crate) fn check_recovery(config: &Config) -> Result<()> {
+    let config = &Config {
+        goal: Goal::Recover,
+        ..storage_settings::for_directory(complete(config)?)?
+    };
+    files::read_format_mark(&config.dir, Reading::Strict)?;
+    foreign_files::check(&config.dir)?;
+    // A start would restore a damaged file from its copy.
+    let known = files::load_info(&config.dir).unwrap_or_default();
+    // The port is closed at once, because a member's address may be another name for it.
+    let (_, _, address) = listen(config, known.as_ref())?;
+    let me = Entry {
+        id: node_id::decide(config, known.as_ref())?,
+        address,
+        role: 0,
+    };
+    plan::check_pinned(config, Plan::make(config, &me, known.as_ref())?)
+}
+
 /// Starts a node, repairing damaged files if possible. If the engine fails to start in a new directory, the files created so far
 /// are removed.
 fn start(config: &Config, pause: Pause<'_>) -> Result<Arc<Instance>> {

@@ -91,9 +91,7 @@ fn recover_or_move(options: &Recover) -> Result<i32> {
     let plan = plan(options, found)?;
     // Otherwise the library decides before the plan is shown.
     if options.dry_run || !options.confirm.yes {
-        obstacles::check_address(&plan.address, plan.address != plan.before)?;
-        plan.node()?;
-        obstacles::check_members(&plan.found, options.dry_run)?;
+        plan.node()?.check_recovery()?;
     }
     let explanation = plan.explain();
     if options.dry_run {
