@@ -138,7 +138,7 @@ def test_a_shortened_page_file_is_a_fault(tmp_path):
 
 @pytest.mark.needs("root")
 def test_a_file_of_another_user_is_a_fault_only_if_it_is_the_nodes(tmp_path):
-    with Hosts(tmp_path, 1, UNPRIVILEGED) as hosts:
+    with Hosts(tmp_path, 1, UNPRIVILEGED, packed_log="yes") as hosts:
         begin(hosts)
         (hosts[1].dir / "notes.txt").touch(mode=0)
         for pattern in ("metadata1", "0*", "open-1", "cluster-id"):
@@ -146,6 +146,8 @@ def test_a_file_of_another_user_is_a_fault_only_if_it_is_the_nodes(tmp_path):
             hosts.fails(str(file), "Permission denied")
             os.chown(file, 0, 0)
             ok("status", "--check", hosts.list)
+        (hosts[1].dir / "open-0").chmod(0o600)
+        hosts.fails("open-0", "Permission denied")
 
 
 @pytest.mark.needs("mounts")

@@ -78,9 +78,8 @@ def passes(hosts):
 
 
 def live_through(hosts, rng, faults):
-    for host in hosts.nodes:
-        host.settings |= rng.choice([{"storage": "memory"}, {"packed_log": "yes"}, {"packed_log": "no"}])
-        host.settings["snapshot_params"] = rng.choice(["16,16,static", "64,64,static"])
+    for host, mode in zip(hosts.nodes, [{"storage": "memory"}, {"packed_log": "yes"}, {"packed_log": "no"}], strict=True):
+        host.settings = mode | {"snapshot_params": rng.choice(["16,16,static", "64,64,static"])}
     hosts.launch()
     hosts.wait_for_check()
     for fault in faults:

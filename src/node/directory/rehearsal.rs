@@ -17,7 +17,7 @@ use crate::listener::Private;
 use crate::log;
 use crate::pages::PAGE_SIZE;
 use crate::raft_log::manifest::MANIFEST;
-use crate::raft_log::names::{Kind, PAGES, kind_of};
+use crate::raft_log::names::{Kind, MARK, PAGES, kind_of};
 
 /// Fails if the next start would fail, lose data, or keep the member from voting.
 pub(crate) fn start(dir: &Path) -> Result<()> {
@@ -32,7 +32,10 @@ pub(crate) fn start(dir: &Path) -> Result<()> {
         )));
     }
     restore_records(dir, &log).map_err(|error| failed(&error))?;
-    files::read_format_mark(dir, Reading::Strict)?;
+    if files::read_format_mark(dir, Reading::Strict)? {
+        // After `chmod -R 600` the folder can be listed, but not entered.
+        std::fs::metadata(dir.join(MARK).join(".")).map_err(|error| failed(&format!("{MARK}: {error}")))?;
+    }
     files::load_info(dir)?.ok_or_else(|| failed(&format!("{INFO} is missing")))?;
     files::load_join(dir)?;
     files::read_checked(dir, CLUSTER_ID)?;
