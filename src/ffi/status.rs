@@ -62,6 +62,8 @@ use crate::render::Tree;
 /// Since 0.6.0, `unreached_voter` is null, or the id of a voter to which this voter has no working connection.
 /// `note` is null, or the text of `dqlitepy_node_set_note`.
 ///
+/// Since 0.9.0, `awaits_hosts` is true while a node that has run alone waits for the hosts before it in its list.
+///
 /// Since 0.8.0, `setup` is null for an older node, or has these members:
 ///
 /// - `voters` and `cluster`: the configured number of voters and list of addresses.
@@ -210,6 +212,7 @@ unsafe fn report(
                 "ordered_files",
                 Tree::Flag(profile.is_some_and(|profile| profile.orders_files)),
             ),
+            ("awaits_hosts", Tree::Flag(profile.is_some_and(|it| it.is_unchecked))),
             ("leader_priority", priority.map_or(Tree::Null, Tree::text)),
             (
                 "extensions",

@@ -82,6 +82,8 @@ pub struct Answer {
     pub client_certificate: Option<ClientCertificate>,
     leader_priority: Option<String>,
     doubt: Option<Doubt>,
+    #[serde(default, skip_serializing)]
+    pub(super) awaits_hosts: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     unreached_voter: Option<u64>,
     storage: Option<Storage>,

@@ -160,6 +160,17 @@ pub(super) fn way_back(survey: &Survey) -> Option<String> {
     if survey.leader.is_some() || kept.is_empty() {
         return None;
     }
+    // After a recovery such a node would serve beside the other hosts' cluster.
+    if let Some(lone) = kept
+        .iter()
+        .find(|it| it.answer.as_ref().is_some_and(|it| it.awaits_hosts))
+    {
+        return Some(format!(
+            "What to do: start the hosts before {0} in its list, with empty data directories if its data is to continue. Or put {0} \
+             first in the list of all hosts (docs/operating/clusters.md)",
+            lone.address
+        ));
+    }
     let names = |hosts: &[&Member]| Vec::from_iter(hosts.iter().map(|it| it.address.as_str())).join(" and ");
     let cause = match empty.is_empty() {
         true => String::new(),
