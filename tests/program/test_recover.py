@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import shlex
 import shutil
 import socket
 from pathlib import Path
@@ -42,12 +43,15 @@ def test_writes_that_only_the_store_has_come_back(folder: Folder, tmp_path: Path
             assert plan["backup_is_newer"] == (member is survivor)
         advice = ok("recover", survivor.dir, "--yes", "--backup", folder.name)
         assert "dqlitepy serve" not in advice
+        survivor.serve()
+        assert "recovery of this cluster has dropped" in fails("status", "--check", "--backup", folder.name, survivor.address)
+        assert survivor.stop() == 0
         survivor.serve(None, "--backup", folder.name)
         wait_until(lambda: "writes of an earlier cluster" in run("status", survivor.address).stderr, 60, survivor.log)
         check = ("status", "--check", "--json", "--backup", folder.name, survivor.address)
         wait_until(lambda: old in str(json.loads(run(*check).stdout)["warnings"]), 60, "the plan's warning")
         [command] = re.findall(r"dqlitepy (restore .*)", advice)
-        ok(*command.replace("CLUSTER", survivor.address).split(), "--yes")
+        ok(*shlex.split(command), "--yes")
         assert sql(cluster, "SELECT count(*) FROM t") == "10"
         assert old not in str(json.loads(run(*check).stdout)["warnings"])
         wait_until(lambda: "earlier cluster" not in run("status", survivor.address).stderr, 30, "the end of the warning")
@@ -75,7 +79,7 @@ def test_an_expired_certificate_is_no_damage_of_the_log(node: Cluster, tmp_path:
 
 def test_a_dry_run_accepts_an_emptied_host_that_waits_to_found(tmp_path: Path) -> None:
     with servers(tmp_path, 3) as cluster:
-        survivor, emptied, _ = cluster.nodes
+        emptied, survivor, _ = cluster.nodes
         for member in cluster.nodes:
             member.kill()
         shutil.rmtree(emptied.dir)

@@ -142,8 +142,11 @@ fn failing_start(member: &Member) -> Option<Finding> {
     match &setup.problem {
         Some(problem) => Some(fault(
             format!("{address} could not start again safely: {problem}"),
-            "keep all members running, and correct that file, certificate or disk. If root has copied a file, run `chown USER FILE` \
-             with the service's user",
+            &format!(
+                "keep all members running. If files were deleted, save the data now with `dqlitepy backup {address} STORE`. \
+                 Otherwise correct that file, certificate or disk; if root has copied a file, run `chown USER FILE` with the \
+                 service's user"
+            ),
         )),
         None if setup.is_current => None,
         None => Some(fault(

@@ -208,6 +208,29 @@ impl Owners {
         Ok(())
     }
 
+    /// Returns an owner from which `cluster` was recovered, if that has stored later log entries, which no restore has brought back.
+    pub fn ahead_of_recovery(
+        &self,
+        store: &dyn Store,
+        live: &dyn Source,
+        cluster: ClusterId,
+        digest: Digest,
+    ) -> Result<Option<ClusterId>> {
+        let sources = live.recovered_from()?;
+        let is_own = |it: &&Descent| it.cluster == cluster || sources.contains_key(&it.cluster);
+        for owner in self.all().into_iter().filter(|it| !self.dismissed.contains(it)) {
+            if let Some(&Some(kept)) = sources.get(&owner)
+                && !self.descents.iter().filter(is_own).any(|it| it.source == owner)
+                && digest(store, &self.lineage(owner))?
+                    .index
+                    .is_some_and(|stored| stored > kept && stored != u64::MAX)
+            {
+                return Ok(Some(owner));
+            }
+        }
+        Ok(None)
+    }
+
     /// All clusters that have owned the store, the newest first.
     pub fn all(&self) -> Vec<ClusterId> {
         let is_last = |claim: &&Record| self.last_claim(claim.cluster) == Some(claim.generation);

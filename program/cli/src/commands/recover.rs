@@ -274,7 +274,7 @@ fn plan(options: &Recover, mut found: Vec<Directory>) -> Result<Plan> {
     let copy = |directory: &PathBuf| destination(directory, time.unwrap_or(now), *directory != path);
     let Identity { id, address: before } = base.node.clone().unwrap_or_default();
     Ok(Plan {
-        stored: Stored::compare(options.backup.as_deref(), cluster_id(&base).as_deref(), base.last_index)?,
+        stored: Stored::compare(options.backup.as_deref(), cluster_id(&base).as_deref(), &base)?,
         copies: std::iter::once(&path).chain(&others).map(copy).collect(),
         id,
         address: options.address.clone().unwrap_or_else(|| before.clone()),

@@ -3,9 +3,11 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use dqlitepy_backup::archive::digest;
 use dqlitepy_backup::cluster::databases::Listed;
 use dqlitepy_backup::cluster::source::{Remote, Source, Survey};
 use dqlitepy_backup::continuous::settings;
+use dqlitepy_backup::ownership::owners::Owners;
 use dqlitepy_backup::restore::freshness::{Staleness, judge};
 use dqlitepy_backup::store::{self, Store};
 use dqlitepy_base::failure::Result;
@@ -29,10 +31,19 @@ pub(crate) fn check_store(cluster: &Cluster, store: &str) -> Result<Vec<Finding>
     let patience = connect::milliseconds(cluster.connect.timeout_ms(CATCH_UP_SECONDS));
     let (mut warnings, mut faults) = (Vec::new(), Vec::new());
     let judged = source.survey().and_then(|survey| {
-        let remedy = "restart the backups with the same --keep and --recipient, and remove the histories that \
-                      `dqlitepy backup --list --json` shows as not encrypted if they should be";
+        let remedy = "restart the backups with the same --keep and --recipient. If one has lacked its --recipient, remove the \
+                      histories that `dqlitepy backup --list --json` shows as not encrypted";
         faults.extend(settings::difference(&*store, survey.cluster)?.map(|text| (text, remedy)));
-        await_backup(&*store, &source, survey, patience, &mut warnings)
+        let ahead = Owners::load(&*store)?.ahead_of_recovery(&*store, &source, survey.cluster, digest::of_store)?;
+        let judged = await_backup(&*store, &source, survey, patience, &mut warnings);
+        warnings.extend(ahead.map(|former| {
+            format!(
+                "{0} has writes that the recovery of this cluster has dropped. What to do: `dqlitepy restore CLUSTER {0} \
+                 --from-cluster {former}` brings them back, and discards the writes since the recovery",
+                store.name()
+            )
+        }));
+        judged
     });
     faults.extend(explain(judged)?);
     let mut findings = Vec::from_iter(faults.into_iter().map(|(problem, remedy)| Finding {
@@ -108,7 +119,7 @@ fn explain(judged: Result<Option<Staleness>>) -> Result<Option<(String, &'static
         Err(failure) if failure.is_interrupt() => return Err(failure),
         Err(failure) => (
             format!("cannot be checked: {failure}"),
-            "make the store and the leader reachable from this host",
+            "check the store's name, and make the store and the leader reachable from this host",
         ),
     }))
 }

@@ -5,7 +5,9 @@ use dqlitepy_backup::format::names::ClusterId;
 use dqlitepy_backup::ownership::owners::Owners;
 use dqlitepy_backup::ownership::roster;
 use dqlitepy_backup::store;
-use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_base::failure::{Failure, Result, quoted};
+
+use crate::commands::directory_report::Directory;
 
 pub(super) enum Stored {
     /// The user has named no store.
@@ -16,7 +18,7 @@ pub(super) enum Stored {
 }
 
 impl Stored {
-    pub(super) fn compare(name: Option<&str>, cluster: Option<&str>, last_index: u64) -> Result<Self> {
+    pub(super) fn compare(name: Option<&str>, cluster: Option<&str>, base: &Directory) -> Result<Self> {
         let Some(name) = name else {
             return Ok(Self::Unknown);
         };
@@ -31,9 +33,13 @@ impl Stored {
             &roster::choose(&*store, &Owners::load(&*store)?, Some(cluster))?,
         )?;
         Ok(match newest.databases.iter().map(|it| it.time).max() {
-            Some(time) if newest.index > Some(last_index) => Self::Newer(
+            Some(time) if newest.index > Some(base.last_index) => Self::Newer(
                 time.to_string(),
-                format!("dqlitepy restore CLUSTER {} --from-cluster {cluster}", store.name()),
+                format!(
+                    "dqlitepy restore {} {} --from-cluster {cluster}",
+                    quoted(&base.path),
+                    quoted(store.name())
+                ),
             ),
             _ => Self::NotNewer,
         })
