@@ -3,7 +3,7 @@
 use std::ffi::{c_char, c_int, c_void};
 
 use crate::db::{SharedSession, check_no_parameters};
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::ffi::guard::{check_memory, explained, guard_code_on, guard_on, with};
 use crate::ffi::queue::text_and_values;
 use crate::ffi::{args, dqlitepy_handle, dqlitepy_value, object, ret, rows_handle};
@@ -131,7 +131,7 @@ pub unsafe extern "C" fn dqlitepy_session_run_transaction(
     data: *mut c_void,
 ) -> c_int {
     // SAFETY: the caller's promise.
-    unsafe { run_callback(session, callback, data, false) }
+    guard_code_on(session, || unsafe { run_callback(session, callback, data, false) })
 }
 
 /// Runs a callback as dqlitepy_session_run_transaction does, and owns the session meanwhile, so that threads can share it.
@@ -156,7 +156,7 @@ pub unsafe extern "C" fn dqlitepy_session_run_exclusive(
     data: *mut c_void,
 ) -> c_int {
     // SAFETY: the caller's promise.
-    unsafe { run_callback(session, callback, data, true) }
+    guard_code_on(session, || unsafe { run_callback(session, callback, data, true) })
 }
 
 /// # Safety
@@ -166,18 +166,16 @@ unsafe fn run_callback(
     callback: dqlitepy_transaction_callback,
     data: *mut c_void,
     is_exclusive: bool,
-) -> c_int {
-    guard_code_on(session, || {
-        check_memory()?;
-        let callback = callback.ok_or_else(|| Error::invalid("callback is NULL"))?;
-        // SAFETY: the caller's promise.
-        let call = || unsafe { callback(data, session) };
-        let body = || Some(explained(session, call)).filter(|code| *code != ret::DQLITEPY_OK);
-        let (shared, lost) = (object::<SharedSession>(session)?, ret::DQLITEPY_TRANSACTION_LOST);
-        let failure = match is_exclusive {
-            true => shared.run_exclusive(body, lost)?,
-            false => shared.run_transaction(body, lost)?,
-        };
-        Ok(failure.unwrap_or(ret::DQLITEPY_OK))
-    })
+) -> Result<c_int> {
+    check_memory()?;
+    let callback = callback.ok_or_else(|| Error::invalid("callback is NULL"))?;
+    // SAFETY: the caller's promise.
+    let call = || unsafe { callback(data, session) };
+    let body = || Some(explained(session, call)).filter(|code| *code != ret::DQLITEPY_OK);
+    let (shared, lost) = (object::<SharedSession>(session)?, ret::DQLITEPY_TRANSACTION_LOST);
+    let failure = match is_exclusive {
+        true => shared.run_exclusive(body, lost)?,
+        false => shared.run_transaction(body, lost)?,
+    };
+    Ok(failure.unwrap_or(ret::DQLITEPY_OK))
 }
