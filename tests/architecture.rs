@@ -111,7 +111,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("raft_log", &["consensus", "pages", "store", "variation", "wire"]),
     ("store", &["pages", "frames", "variation"]),
     ("page_cache", &["pages", "wire", "variation"]),
-    ("commit", &["pages"]),
+    ("commit", &["pages", "store", "variation"]),
     ("pages", &["variation"]),
     ("upkeep", &["variation"]),
     ("consensus", &["variation"]),

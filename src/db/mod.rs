@@ -97,6 +97,7 @@ impl Database {
         let mut session = Session::new(Arc::clone(&connector), name.to_owned(), wake.child()?);
         session.settings.busy = session::settings::Busy::OfNode(busy);
         session.reads = Arc::clone(reads);
+        session.settings.pipelines_commits = session::pipelined::pipelining_of_environment()?;
         endable(&mut session, |session| session.open(deadline))?;
         Ok(Self {
             name: name.to_owned(),

@@ -12,6 +12,7 @@ use std::ptr::{self, NonNull};
 use std::slice;
 
 use dqlitepy_common::sql::ANNOUNCED_WRITE;
+use dqlitepy_core::commit::early::EarlyStatement;
 use dqlitepy_core::upkeep::old_readers::{self, AfterEnd};
 use libsqlite3_sys as ffi;
 
@@ -365,6 +366,32 @@ unsafe extern "C" fn glue_statements_is_small_transaction(state: &Statements, st
         unsafe {
             let dirty = glue_sqlite_dirty_pages(state.conn.raw, admission::MANY_PAGES);
             state.facts(stmt).is_small_transaction(written.saturating_add(dirty))
+        }
+    })
+}
+
+/// Classifies a statement of an early transaction. `written` is as above. Needs the connection's mutex.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_statements_classify_early(
+    state: &Statements,
+    stmt: Statement,
+    written: u32,
+    has_extensions: bool,
+) -> EarlyStatement {
+    or_default(|| {
+        // SAFETY: the glue passes a statement of this connection.
+        unsafe {
+            let (sql, has_columns) = (text_of(stmt).to_bytes(), ffi::sqlite3_column_count(stmt) > 0);
+            // The function of an extension could read any table.
+            if text::is_blind_write(sql, has_columns) && !(has_columns && has_extensions) {
+                EarlyStatement::Write
+            } else if text::works_on_rows(text::from_verb(sql)) {
+                EarlyStatement::Query
+            } else if text::controls_transaction(sql) && glue_statements_is_small_transaction(state, stmt, written) {
+                EarlyStatement::Control
+            } else {
+                EarlyStatement::Other
+            }
         }
     })
 }

@@ -120,7 +120,9 @@ impl Database {
     /// Opens a session that runs SQL on the leader, through this database's node and with its certificate.
     pub(super) fn open_sql_session(&self) -> Result<SharedSession> {
         let connector = self.access.connector(self.deadline())?;
-        SharedSession::open(self.name(), connector, Arc::default(), self.timeout.clone())
+        let session = SharedSession::open(self.name(), connector, Arc::default(), self.timeout.clone())?;
+        session.set_pipelined_commits(false)?;
+        Ok(session)
     }
 
     pub(super) fn doubt(&self) -> Option<&str> {

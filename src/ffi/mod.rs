@@ -36,6 +36,7 @@ mod session;
 mod open;
 mod restriction;
 mod shortcuts;
+mod whole;
 
 mod statement;
 

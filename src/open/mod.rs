@@ -25,7 +25,9 @@ use crate::node::switch_of_environment;
 use crate::settings::{Cluster, Role, Settings, doubt_about_dir, look_up, needs_node, was_marker};
 
 /// The keys of a session. docs/reference/settings.md is made from their comments.
-const SESSION_KEYS: [&str; 2] = [
+const SESSION_KEYS: [&str; 3] = [
+    // only in `open`: whether a transaction gets the write lock before earlier commits are durable. Default: `no`
+    "pipelined_commits",
     // only in `open`: the most bytes that replay records for a transaction. Default: 1048576
     "replay_limit",
     // only in `open`: whether transactions [outlive their leader](../using/replay.md). Default: `yes`
@@ -37,6 +39,7 @@ pub(crate) fn open(text: &str) -> Result<SharedSession> {
     let mut uri = Uri::parse(text)?;
     warnings::of_variables(&uri);
     let replay_limit = replay_limit(&mut uri)?;
+    let pipelines_commits = uri.take_switch("pipelined_commits")?;
     let (shared, alias) = (uri.take_switch("shared")?, uri.take_switch("alias")?);
     let settings = settings_of(&mut uri)?;
     let is_shared = is_shared(&settings.cluster, shared)?;
@@ -47,6 +50,9 @@ pub(crate) fn open(text: &str) -> Result<SharedSession> {
         aliases::record(path, &settings)?;
     }
     session.set_replay(replay_limit)?;
+    if let Some(is_on) = pipelines_commits {
+        session.set_pipelined_commits(is_on)?;
+    }
     session.set_read_mode(settings.read_mode, false)?;
     session.set_timeout(settings.timeout_ms)?;
     // Otherwise the session's retries would hide a short timeout of the node.

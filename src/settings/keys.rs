@@ -158,7 +158,7 @@ impl Settings {
     }
 
     fn new(path: &Path, pairs: &[(String, String)]) -> Result<Self> {
-        refuse_native_code(pairs)?;
+        refuse_keys_of_open(pairs)?;
         for (at, (key, value)) in pairs.iter().enumerate() {
             if !Self::keys().any(|known| known == key) {
                 return Err(settings::unknown(key, Self::keys()));
@@ -232,7 +232,7 @@ impl Settings {
 
 /// Adds the settings of a URI to those of its marker. Unknown parameters are left to SQLite and the driver, as for any file.
 fn merge(path: &Path, marker: &[(String, String)], uri: &[(String, String)]) -> Result<Vec<(String, String)>> {
-    refuse_native_code(uri)?;
+    refuse_keys_of_open(uri)?;
     let mut merged = marker.to_vec();
     let shares_cache = uri.iter().any(|(key, value)| key == "cache" && value == "shared");
     let is_setting = |key: &str| Settings::keys().any(|known| known == key);
@@ -268,11 +268,17 @@ fn merge(path: &Path, marker: &[(String, String)], uri: &[(String, String)]) -> 
     Ok(merged)
 }
 
-fn refuse_native_code(pairs: &[(String, String)]) -> Result<()> {
+fn refuse_keys_of_open(pairs: &[(String, String)]) -> Result<()> {
     if pairs.iter().any(|(key, _)| key == "extensions") {
         return Err(Error::invalid(
             "a marker or a URI of the extension never loads native code. What to do: give extensions to open, or set \
              DQLITEPY_NODE_EXTENSIONS",
+        ));
+    }
+    if pairs.iter().any(|(key, _)| key == "pipelined_commits") {
+        return Err(Error::invalid(
+            "pipelined_commits is a setting of sessions, and not of a marker or the extension. What to do: give it to open, or \
+             leave it out",
         ));
     }
     Ok(())

@@ -21,6 +21,17 @@ pub(crate) fn controls_transaction(sql: &[u8]) -> bool {
     TRANSACTION_VERBS.iter().any(|verb| has_verb(sql, verb))
 }
 
+/// Returns true if the statement is a write that returns no value which was in the database before. An INSERT can reach such values
+/// only through a SELECT, `IN table` or an upsert.
+pub(crate) fn is_blind_write(sql: &[u8], has_columns: bool) -> bool {
+    let sql = from_verb(sql);
+    let inserts = has_verb(sql, "INSERT") || has_verb(sql, "REPLACE");
+    match has_columns {
+        true => inserts && !Tokens::new(sql).any(|it| it.is("SELECT") || it.is("IN") || it.is("CONFLICT")),
+        false => inserts || has_verb(sql, "UPDATE") || has_verb(sql, "DELETE"),
+    }
+}
+
 /// Returns true if the first word of `sql` is `word`, ignoring case.
 pub(crate) fn begins_with(sql: &[u8], word: &[u8]) -> bool {
     verb(sql).eq_ignore_ascii_case(word)

@@ -172,6 +172,8 @@ BUGS = {
     "ended_publisher": "stale pages",
     "endless_sharing": "stale state|stale pages",
     "first_shared_page": "wrong entry",
+    "held_empty_commit": "stale pages|wrong pages",
+    "held_error": "stale pages|wrong pages",
     "late_grant": "lost update|stale pages|wrong pages",
     "lease_without_margin": "two instances",
     "older_term": "committed entry",
@@ -204,5 +206,5 @@ def test_each_other_bug_is_a_marked_rule():
 @pytest.mark.long
 @pytest.mark.parametrize(("bug", "violation"), BUGS.items())
 def test_it_finds_a_planted_bug(bug, violation):
-    options = ["--leases"] if "instance" in violation else ["--replay"] if bug.startswith("replay") else []
+    options = ["--leases"] if "instance" in violation else ["--replay"] if bug.startswith(("replay", "held")) else []
     find(violation, *options, bug=bug)

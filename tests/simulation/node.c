@@ -152,6 +152,7 @@ void boot(void *data, uint64_t number)
 	glue_applying_open(glue);
 	queue_init(&engine->conns);
 	glue_drain_open(glue);
+	glue_early_open(glue);
 	glue_voters_open(glue);
 	glue_outgoing_open(glue);
 	glue_election_open(&glue->election, raft, &engine->loop);

@@ -341,6 +341,8 @@ bool has_recovered(micros since);
 	X(SKEW_REFUSED, "conflict kept for a page that was only read") \
 	X(PHANTOM_REFUSED, "conflict kept for a page that has appeared") \
 	X(UNKNOWN_NOT_REPLAYED, "unknown outcome reported despite replay") \
+	X(EARLY_STATEMENT, "statement of a transaction with an early lock") \
+	X(EARLY_HELD, "answer held for a base, or refused") \
 	X(WRITER_HELD, "statement held before a transfer") \
 	X(NESTED_DONE, "transaction over several databases acknowledged") \
 	X(PLANNED_CHANGE, "leader changed or stopped without an error") \

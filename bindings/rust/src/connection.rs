@@ -207,6 +207,13 @@ impl Connection {
         check(unsafe { ffi::dqlitepy_session_set_replay(self.session, limit.unwrap_or(0)) })
     }
 
+    /// Lets immediate transactions take the write lock before earlier commits are durable. A write's count and rowid are then final
+    /// only when the commit has succeeded. Fails inside a transaction. Since 0.9.
+    pub fn set_pipelined_commits(&self, is_on: bool) -> Result<()> {
+        // SAFETY: the function takes any numbers.
+        check(unsafe { ffi::dqlitepy_session_set_pipelined_commits(self.session, is_on.into()) })
+    }
+
     /// Limits the bytes of one statement's rows; 0, the default, means no limit. A larger result fails with SQLite's code 18.
     pub fn set_max_result(&self, bytes: u64) -> Result<()> {
         // SAFETY: the function takes any numbers.

@@ -1,5 +1,7 @@
 //! Decides whether a commit may enter raft's log, and in which form (docs/internals/commit.md).
 
+pub mod early;
+
 use crate::pages::PAGE_SIZE;
 
 /// The most pages of one entry. The kernel cuts a write at 2 GiB, and 16 MiB of that remain for what is written with the pages.

@@ -26,7 +26,7 @@ const ROLLBACK_TO: &str = "ROLLBACK TO dqlitepy_batch";
 
 pub(crate) struct BoundStatement {
     session: Arc<SharedSession>,
-    sql: Arc<OwnedStatement>,
+    pub(super) sql: Arc<OwnedStatement>,
     sets: Vec<Vec<Owned>>,
     /// The BEGIN that runs first, unless a transaction is open.
     begin: Option<&'static str>,
@@ -89,7 +89,7 @@ impl BoundStatement {
         exec_batch(&self.session, &self.sql, &self.sets, self.begin)
     }
 
-    fn first(&self) -> &[Owned] {
+    pub(super) fn first(&self) -> &[Owned] {
         self.sets.first().map_or(&[], Vec::as_slice)
     }
 }

@@ -6,3 +6,4 @@ pub(super) mod prepared_statement;
 pub(super) mod rows;
 pub(super) mod script;
 pub(super) mod session;
+mod whole;

@@ -6,7 +6,6 @@
 use std::iter;
 use std::sync::Arc;
 
-use dqlitepy_common::sql::Tokens;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::db::handles::bound_statement::{self, BoundStatement};
@@ -68,17 +67,26 @@ impl SharedSession {
     /// Returns a statement for `exec_writes` without asking the leader, or None if `sql` is anything else.
     pub(crate) fn prepare_write(self: &Arc<Self>, sql: &str) -> Result<Option<PreparedStatement>> {
         self.check_open()?;
-        // `parameters` does not count the placeholders that begin with this sign.
-        let can_count = || !sql.contains('#') || !Tokens::new(sql).any(|it| it.text.starts_with('#'));
         let mut all = statements(sql);
         let write = all
             .next()
-            .filter(|it| bulk::fits(it) && all.next().is_none() && can_count());
+            .filter(|it| bulk::fits(it) && all.next().is_none() && !it.has_uncounted_parameter());
         let counted = write.map(|it| (parameters(it.text).len(), it));
         counted
             .filter(|(count, _)| *count <= crate::limits::PARAMETERS)
             .map(|(count, it)| PreparedStatement::new(self, &it, count as u64))
             .transpose()
+    }
+
+    /// Returns the single statement of `sql` without asking the leader.
+    pub(crate) fn prepare_unchecked(self: &Arc<Self>, sql: &str) -> Result<PreparedStatement> {
+        self.check_open()?;
+        let mut all = statements(sql);
+        let (Some(statement), None) = (all.next(), all.next()) else {
+            return Err(Error::invalid("the text must hold exactly one statement"));
+        };
+        let count = parameters(statement.text).len().min(crate::limits::PARAMETERS);
+        PreparedStatement::new(self, &statement, count as u64)
     }
 
     /// Runs writes of the open transaction until one fails. `ran` gets the changes of each, and whether it has inserted rows.

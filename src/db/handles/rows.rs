@@ -159,6 +159,14 @@ impl ResultRows {
         }
     }
 
+    /// Gives an empty result all its messages.
+    pub(super) fn with_parts(mut self, mut parts: VecDeque<Part>) -> Self {
+        let stream = self.stream.get_mut();
+        stream.part = parts.pop_front().unwrap_or_else(Part::empty);
+        stream.ahead = parts;
+        self
+    }
+
     pub(super) fn with_changes(mut self, changes: Option<Changes>) -> Self {
         self.changes = changes;
         self

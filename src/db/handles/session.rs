@@ -15,6 +15,7 @@ use crate::db::session::failure::Failed;
 use crate::db::session::foreign_keys::ForeignKeyMode;
 use crate::db::session::local_reads::{ReadMode, Reads};
 use crate::db::session::part::Part;
+use crate::db::session::pipelined::pipelining_of_environment;
 use crate::db::session::replay::{LeaseCheck, replay_of_environment};
 use crate::db::session::reset::{self, StateReport};
 use crate::db::session::template::Template;
@@ -145,6 +146,7 @@ impl SharedSession {
         let mut core = Session::new(Arc::clone(&connector), name.to_owned(), Arc::clone(&wake));
         core.reads = Arc::clone(&reads);
         core.replay.set_limit(replay_of_environment()?);
+        core.settings.pipelines_commits = pipelining_of_environment()?;
         connect(&mut core, Instant::now() + timeout.get())?;
         let (local, remote) = match core.connector().read_index() {
             Some(local) => (Arc::downgrade(&local), None),
@@ -272,6 +274,18 @@ impl SharedSession {
                 ));
             }
             core.replay.set_limit(limit);
+            Ok(())
+        })
+    }
+
+    pub(crate) fn set_pipelined_commits(&self, is_on: bool) -> Result<()> {
+        self.call(|core, _| {
+            if core.in_transaction() {
+                return Err(Error::misuse(
+                    "pipelined_commits cannot change inside a transaction: commit or roll back first",
+                ));
+            }
+            core.settings.pipelines_commits = is_on;
             Ok(())
         })
     }

@@ -6,6 +6,7 @@ use super::connection::chain::Write;
 use super::connection::describe::Description;
 use super::connection::pipeline::Begun;
 use super::connection::rows::Receiver;
+use super::connection::whole::{Answers, Whole};
 use super::{Attempt, Keep, Session};
 use crate::db::sql::{Kind as Sql, Statement};
 use crate::metrics;
@@ -31,6 +32,8 @@ pub(in crate::db) enum Call<'a> {
     Deferred,
     /// Runs BEGIN and these independent statements.
     Group(&'a [Statement<'a>], &'a mut Begun),
+    /// Runs a transaction from BEGIN to COMMIT. The statement only stands for its effect.
+    Whole(Whole<'a>, &'a mut Answers),
     /// Compiles the statement, and counts its parameters.
     Prepare(&'a mut u64),
     Describe(&'a mut Description),

@@ -15,7 +15,7 @@ use super::lost_leaders::LostLeaders;
 use super::replay::{self, recording, recovery, survey};
 use super::transaction::{Cause, Transaction, lost_error};
 use super::variants::{self, READ_ONLY};
-use super::{Attempt, Changes, Place, Session, local_reads, receipts};
+use super::{Attempt, Changes, Place, Session, local_reads, pipelined, receipts};
 use crate::db::sql::value::check_text;
 use crate::db::sql::{Kind as Sql, Statement, Variant};
 use crate::error::{Error, Kind, Result};
@@ -45,7 +45,10 @@ impl Session {
         if self.replay.is_on() {
             recording::before(self, call);
         }
-        let done = self.run(statement, call, began, deadline);
+        let done = match self.settings.pipelines_commits {
+            true => self.run_pipelined(statement, call, began, deadline),
+            false => self.run(statement, call, began, deadline),
+        };
         if self.replay.is_on() {
             recording::after(self, statement, call, was_inside, &done);
         }
@@ -57,6 +60,22 @@ impl Session {
             (None, Err(error)) => self.metrics().error(error),
             (None, Ok(_)) => {}
         }
+        done
+    }
+
+    /// The record keeps the caller's own BEGIN, so a replay waits for its turn.
+    #[inline(never)]
+    fn run_pipelined(
+        &mut self,
+        statement: &Statement<'_>,
+        call: &mut Call<'_>,
+        began: Instant,
+        deadline: Instant,
+    ) -> Result<Changes> {
+        let begins = statement.begins_with_lock() && !matches!(call, Call::Group(..));
+        let early = begins.then(|| statement.with_text(pipelined::BEGIN));
+        let done = self.run(early.as_ref().unwrap_or(statement), call, began, deadline);
+        self.leader.note_pipelined(begins, &self.target.database);
         done
     }
 
@@ -82,7 +101,7 @@ impl Session {
                 Err(failed) => failed,
             };
             let variant = match (&failed, &call) {
-                (_, Call::Script(..) | Call::Describe(_)) => None,
+                (_, Call::Script(..) | Call::Describe(_) | Call::Whole(..)) => None,
                 (Failed::Refused(error), _) => variants::after(self, &statement, error),
                 _ => None,
             };
@@ -192,6 +211,9 @@ impl Session {
             if call.only_compiles() && local_reads::try_stale(self, statement, call, deadline).is_ok() {
                 return Ok(Ok(Changes::default()));
             }
+            if !matches!(call, Call::Requests(_)) {
+                local_reads::await_pipelined(self, deadline)?;
+            }
             if let Err(stale) = local_reads::await_fresh(self, self.reads.mode(), deadline) {
                 return Ok(Err(Failed::Refused(stale)));
             }
@@ -295,6 +317,7 @@ impl Session {
             Call::Begin(_) => return on.exec(statement, None, deadline),
             Call::Deferred => return on.exec_deferred(statement, deadline),
             Call::Group(all, begun) => return on.begin_group(statement, all, begun, deadline),
+            Call::Whole(whole, answers) => return self.send_whole(statement, *whole, answers, deadline),
             Call::Prepare(count) => **count = on.prepared(statement, deadline)?.parameters,
             Call::Describe(description) => **description = on.describe(statement, deadline)?,
             Call::Requests(send) => send(self)?,

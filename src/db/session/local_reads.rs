@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use super::call::Call;
 use super::connection::{Connection, Role};
 use super::failure::Failed;
-use super::{Attempt, Changes, Place, Session};
+use super::{Attempt, Changes, Place, Session, pipelined};
 use crate::client::{BootClock, ReadIndex};
 use crate::db::sql::{Kind as Sql, Statement};
 use crate::error::{Error, Kind, Result};
@@ -283,6 +283,24 @@ pub(in crate::db) fn try_version(
         }
         read => read.is_ok(),
     }
+}
+
+/// Waits for the commits on which a pipelined transaction of this process builds. A bounded read may miss them anyway.
+#[inline]
+pub(super) fn await_pipelined(session: &mut Session, deadline: Instant) -> Result<()> {
+    if !pipelined::has_open(session.database()) || matches!(session.reads.mode(), ReadMode::Bounded(_)) {
+        return Ok(());
+    }
+    let mut read = |session: &mut Session| session.leader.integers::<1>("SELECT 1", deadline).map(drop);
+    session.place = Place::Leader;
+    let done = session.run(
+        &Statement::READ,
+        &mut Call::Requests(&mut read),
+        Instant::now(),
+        deadline,
+    );
+    session.place = Place::Copy;
+    done.map(drop)
 }
 
 /// Waits until the copy is fresh enough for `mode`. A new connection needs that again, because a restarted node has applied less.

@@ -20,6 +20,7 @@ pub(super) mod local_reads;
 mod lost_leaders;
 mod managed;
 pub(super) mod part;
+pub(super) mod pipelined;
 mod receipts;
 pub(super) mod replay;
 pub(super) mod reset;
@@ -29,6 +30,7 @@ mod state;
 pub(super) mod template;
 mod transaction;
 pub(super) mod variants;
+mod whole;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

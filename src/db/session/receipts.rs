@@ -93,6 +93,11 @@ fn deliver(applied: Applied, statement: &Statement<'_>, call: &mut Call<'_>) -> 
                 .take_stored(rows)
                 .map_err(|error| Failed::Ended(without_rows(true, error)))?;
         }
+        (Call::Whole(whole, answers), stored) => {
+            answers
+                .take_stored(*whole, &stored.unwrap_or_default())
+                .map_err(|error| Failed::Ended(without_rows(true, error)))?;
+        }
         (Call::Query(..) | Call::NextRows(_), _) if statement.rows => return Err(Failed::Ended(rows_are_lost())),
         _ => {}
     }

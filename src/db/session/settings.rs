@@ -30,6 +30,8 @@ pub(in crate::db) struct Settings {
     pub(in crate::db) cached_statements: usize,
     /// Whether preparing a read may leave its errors to the query.
     pub(in crate::db) defers_prepare: bool,
+    /// Whether BEGIN IMMEDIATE asks for an early lock. No sibling inherits it, so replays and restores never do.
+    pub(in crate::db) pipelines_commits: bool,
     /// Whether these settings may travel with the next request. That is safe only for a session that commits nothing.
     pub(super) defers_commands: bool,
     /// The value of `PRAGMA wal_autocheckpoint`. It is only shown, because there is no WAL.
@@ -48,6 +50,7 @@ impl Default for Settings {
             max_result: u64::MAX,
             cached_statements: limits::CACHED_STATEMENTS,
             defers_prepare: false,
+            pipelines_commits: false,
             defers_commands: false,
             autocheckpoint: 0,
         }

@@ -50,6 +50,13 @@ impl<'a> Statement<'a> {
         ..NOTHING
     };
 
+    /// Stands for requests that change rows.
+    pub(super) const WRITE: Self = Self {
+        kind: Kind::Change,
+        rows: false,
+        ..NOTHING
+    };
+
     /// Returns the first statement of a text that is known to have one.
     pub(super) fn of(sql: &'a str) -> Self {
         statements(sql).next().unwrap_or(NOTHING)
@@ -111,6 +118,20 @@ impl<'a> Statement<'a> {
         self.kind == Kind::Read
             || self.controls_transaction()
             || (self.kind == Kind::Pragma && pragma::only_reports(Tokens::new(self.text).skip(1)))
+    }
+
+    /// Returns true if the statement is BEGIN IMMEDIATE or EXCLUSIVE, without a transaction's name.
+    pub(super) fn begins_with_lock(&self) -> bool {
+        let mut words = Tokens::new(self.text).skip(1);
+        self.kind == Kind::Begin
+            && words.next().is_some_and(|it| it.is("IMMEDIATE") || it.is("EXCLUSIVE"))
+            && words.next().is_none_or(|it| it.is("TRANSACTION"))
+            && words.next().is_none()
+    }
+
+    /// `parameters` does not count the placeholders that begin with `#`.
+    pub(super) fn has_uncounted_parameter(&self) -> bool {
+        self.text.contains('#') && Tokens::new(self.text).any(|it| it.text.starts_with('#'))
     }
 
     pub(super) fn drops_table(&self) -> bool {

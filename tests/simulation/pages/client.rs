@@ -9,7 +9,7 @@ use dqlitepy_session_rules::transport::Connection;
 
 use super::local_reads::ReadIndex;
 use crate::model::{stamp_of, writer_of};
-use crate::wire::{Request, Response};
+use crate::wire::{Request, Response, When};
 use crate::world::{Link, chance, reach, trace, violation};
 
 const HAS_DELTAS: u64 = 4;
@@ -32,6 +32,8 @@ pub(crate) struct Conn {
     pub(crate) link: Link,
     /// The transaction of the last COMMIT_PAGES.
     pub(crate) committing: u64,
+    /// The condition of the next request.
+    pub(crate) when: When,
     wants_deltas: bool,
     version: u64,
 }
@@ -41,6 +43,7 @@ impl Conn {
         Self {
             link,
             committing: 0,
+            when: When::Always,
             wants_deltas: chance(700),
             version: 0,
         }
@@ -66,7 +69,7 @@ impl Connection for Conn {
 
     fn call(&mut self, request: &Request<'_>, _: Instant) -> Result<Response<'_>, Broken> {
         let (mut bytes, mut has_deltas) = (Vec::new(), false);
-        request.encode(&mut bytes);
+        request.encode_when(std::mem::replace(&mut self.when, When::Always), &mut bytes);
         if let Request::CommitPages { flags, mut pages, .. } | Request::CommitFenced { flags, mut pages, .. } = *request
         {
             let mut first = [0; PAGE_SIZE];

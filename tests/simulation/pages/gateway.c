@@ -1,5 +1,6 @@
 /* Replaces the engine's gateway and its server's part in changes of leadership: passes requests to the glue and to leader.c. */
 #include <sqlite3.h>
+#include <stdio.h>
 #include <string.h>
 
 #include "pages.h"
@@ -192,6 +193,10 @@ static void end_statement(struct exec *exec)
 	} else if (exec->status == RAFT_OK) {
 		*(uint64_t *)buffer__advance(req->buffer, sizeof(uint64_t)) = 0;
 		req->cb(req, 0, DQLITE_RESPONSE_EMPTY, 0);
+	} else if (exec->status == RAFT_ERROR && gateway->leader->conn->has_violated) {
+		char stamp[24];
+		snprintf(stamp, sizeof stamp, "%" PRIu64, gateway->leader->conn->found);
+		glue_refuse_request(req, req->cb, SQLITE_CONSTRAINT, stamp);
 	} else if (exec->status == RAFT_BUSY || exec->status == RAFT_ERROR) {
 		refuse(req, exec->status == RAFT_ERROR && gateway->leader->conn->is_outdated ? SQLITE_BUSY_SNAPSHOT : SQLITE_BUSY);
 	} else {
@@ -201,6 +206,10 @@ static void end_statement(struct exec *exec)
 
 void glue_exec_resume(struct exec *exec)
 {
+	if (glue_early_holds_answer(exec)) {
+		reach(EARLY_HELD);
+		return;
+	}
 	leader_exec_resume(exec);
 }
 
@@ -209,7 +218,7 @@ static void work_done(struct raft_io_async_work *work, int result)
 	if (result != SQLITE_DONE) {
 		leader_exec_result(work->data, RAFT_ERROR);
 	}
-	leader_exec_resume(work->data);
+	glue_exec_resume(work->data);
 }
 
 static void end_on_pool(void *data, uint64_t result)

@@ -3,6 +3,7 @@
 mod availability;
 pub(crate) mod client;
 mod database;
+mod early;
 mod instances;
 mod local_reads;
 pub(crate) mod model;

@@ -48,6 +48,7 @@ struct sqlite3 {
 	bool may_commit; /* the last request has produced pages for the log */
 	bool tells_caller; /* the results go to the caller instead of the model */
 	bool is_outdated; /* the last statement could not write, because its transaction reads an old snapshot */
+	bool has_violated; /* the last statement has failed for a constraint */
 	uint64_t found;	   /* the stamp that the last statement has read */
 	int changes;
 	struct writes written;
@@ -151,6 +152,7 @@ void start_programs_of_databases(unsigned node_count);
 /* ---- replays.rs ---- */
 
 void start_replaying_sessions(void);
+void start_early_sessions(void);
 
 /* ---- availability.rs ---- */
 

@@ -17,8 +17,10 @@ use crate::model::{model, stamp};
 use crate::wire::{Params, Request, Response};
 use crate::world::{between, chance, election_time, reach, spawn, thread_idle, trace, violation};
 
+pub(super) const PIPELINED: &str = "BEGIN IMMEDIATE TRANSACTION dqlitepy_pipelined";
+
 #[derive(Clone, Copy, PartialEq)]
-enum Call {
+pub(super) enum Call {
     Begin,
     /// Returns a page's stamp.
     Get,
@@ -132,7 +134,8 @@ impl Transaction {
         };
         let result = session.call(&statement, record, |session| {
             session.conn()?.committing = id;
-            send(session, call, sql)
+            let is_pipelined = sql == "BEGIN IMMEDIATE" && chance(500);
+            send(session, call, if is_pipelined { PIPELINED } else { sql })
         })?;
         if call == Call::Begin {
             self.origin = origin_of(session)?;
@@ -203,7 +206,7 @@ fn origin_of(session: &mut Session) -> Result<Origin> {
     })
 }
 
-fn send(session: &mut Session, call: Call, sql: &str) -> Attempt<u64> {
+pub(super) fn send(session: &mut Session, call: Call, sql: &str) -> Attempt<u64> {
     trace(|| format!("a session with replay sends {sql}"));
     let (db, sql, params) = (0, sql.as_bytes(), Params::NONE);
     let request = match call {

@@ -1,7 +1,7 @@
 /*
  * Replaces SQLite above its pager. A page holds one number, its stamp, and the low byte of page 1's stamp is the database's size.
  * Besides the statements that control transactions there are "GET transaction page" and "SET transaction page stamp".
- * The stamp 0 stands for the one that the page has.
+ * The stamp 0 stands for the one that the page has, and the highest one violates a constraint.
  */
 #include <sqlite3.h>
 #include <stdlib.h>
@@ -15,6 +15,7 @@ static const char *const verbs[VERBS] = { "SELECT", "GET", "SET", "BEGIN IMMEDIA
 struct sqlite3_stmt {
 	sqlite3 *conn;
 	enum verb verb;
+	const char *sql; /* in its request */
 	uint64_t transaction, page, stamp;
 };
 
@@ -55,7 +56,7 @@ int glue_prepare(sqlite3 *conn, const char *sql, int size, sqlite3_stmt **stmt, 
 	}
 	char *rest = NULL;
 	*stmt = allocate(sizeof **stmt);
-	**stmt = (sqlite3_stmt){ .conn = conn, .verb = verb, .transaction = strtoull(sql + strlen(verbs[verb]), &rest, 10) };
+	**stmt = (sqlite3_stmt){ .conn = conn, .verb = verb, .sql = sql, .transaction = strtoull(sql + strlen(verbs[verb]), &rest, 10) };
 	(*stmt)->page = strtoull(rest, &rest, 10);
 	(*stmt)->stamp = strtoull(rest, &rest, 10);
 	*tail = NULL;
@@ -84,7 +85,7 @@ static void access_page(const sqlite3_stmt *stmt)
 		model_read(stmt->transaction, (uint32_t)stmt->page, stamp);
 	}
 	exists &= condition_holds(conn->glue.file, stmt->transaction, stamp, (unsigned)here->id, clock_of(here));
-	if (stmt->verb == GET) {
+	if (stmt->verb == GET || conn->has_violated) {
 		return;
 	}
 	conn->changes = exists;
@@ -111,6 +112,7 @@ int glue_step_to_end(sqlite3_stmt *stmt)
 	sqlite3 *conn = stmt->conn;
 	int code = sqlite3_stmt_readonly(stmt) ? SQLITE_OK : begin_writing(&conn->pager);
 	conn->is_outdated = code == SQLITE_BUSY_SNAPSHOT && conn->in_transaction;
+	conn->has_violated = code == SQLITE_OK && stmt->stamp == UINT64_MAX;
 	if (code == SQLITE_OK && (stmt->verb == GET || stmt->verb == SET)) {
 		access_page(stmt);
 	}
@@ -118,7 +120,7 @@ int glue_step_to_end(sqlite3_stmt *stmt)
 	if (!conn->in_transaction || stmt->verb == COMMIT || stmt->verb == ROLLBACK) {
 		end_transaction(conn, stmt->verb != ROLLBACK);
 	}
-	return code == SQLITE_OK ? SQLITE_DONE : code;
+	return conn->has_violated ? SQLITE_CONSTRAINT : code == SQLITE_OK ? SQLITE_DONE : code;
 }
 
 int glue_query_batch(sqlite3_stmt *stmt, struct buffer *buffer)
@@ -174,6 +176,22 @@ struct glue_attempt_limits glue_statements_admit(struct glue_statements *state, 
 bool glue_statements_is_small_transaction(const struct glue_statements *state, sqlite3_stmt *stmt, uint32_t written)
 {
 	return chance(stmt->verb == BEGIN_IMMEDIATE ? 900 : 600);
+}
+
+enum glue_early_statement glue_statements_classify_early(const struct glue_statements *state, sqlite3_stmt *stmt, uint32_t written, bool has_extensions)
+{
+	reach(EARLY_STATEMENT);
+	return chance(50) ? GLUE_EARLY_OTHER : stmt->verb > SET ? GLUE_EARLY_CONTROL : stmt->verb == SET ? GLUE_EARLY_WRITE : GLUE_EARLY_QUERY;
+}
+
+bool glue_writes_only_own_objects(struct exec *exec)
+{
+	return exec->leader->conn->glue.early.serial != 0;
+}
+
+const char *sqlite3_sql(sqlite3_stmt *stmt)
+{
+	return stmt->sql;
 }
 
 int sqlite3_get_autocommit(sqlite3 *conn)

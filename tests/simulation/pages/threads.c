@@ -323,6 +323,7 @@ void start_page_clients(void)
 	}
 	if (settings.has_replay) {
 		start_replaying_sessions();
+		start_early_sessions();
 	}
 	if (!settings.has_replay || chance(700)) {
 		start_programs(settings.nodes);

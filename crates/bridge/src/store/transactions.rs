@@ -6,7 +6,7 @@ use std::ptr::NonNull;
 use std::slice;
 use std::sync::{Arc, Weak};
 
-use dqlitepy_core::store::{self, Answer, Connection, Fault, Need, Result, Transaction, Wait};
+use dqlitepy_core::store::{self, Answer, BaseState, Connection, Fault, Need, Result, Transaction, Wait};
 use libsqlite3_sys as ffi;
 
 use super::Storage;
@@ -232,6 +232,16 @@ extern "C" fn glue_file_write_behind(file: &mut File, begins: bool) -> bool {
         file.connection.stop_writing_behind();
         begins && file.connection.write_behind()
     })
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn glue_file_watch_base(file: &mut File, watches: bool) {
+    or_fail_node(|| file.connection.watch_base(watches));
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn glue_file_base_state(file: &File) -> BaseState {
+    or_fail_node(|| file.connection.base_state())
 }
 
 /// The connection has committed changes that were not polled.

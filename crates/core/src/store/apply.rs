@@ -243,7 +243,11 @@ impl Store {
     /// Updates a database's bookkeeping after a log entry was applied. Removes the first `own` transactions from the queue of
     /// uncommitted transactions, because the entry has committed them, and assigns the id of the database's new version.
     fn finish(&self, inner: &mut Inner, own: usize, has_deleted: bool) {
-        let last = inner.pending.drain(..own).next_back();
+        let mut last = None;
+        for transaction in inner.pending.drain(..own) {
+            transaction.is_applied.store(true, std::sync::atomic::Ordering::Relaxed);
+            last = Some(transaction);
+        }
         let state = Arc::make_mut(&mut inner.state);
         state.id = last.as_ref().map_or_else(|| self.new_id(), |last| last.id);
         state.exists = !has_deleted;

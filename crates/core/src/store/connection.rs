@@ -20,6 +20,7 @@ use super::read_ahead::ReadAhead;
 use super::written::{self, Demand, Need, Transaction, Written};
 use crate::pages::{self, PAGE_SIZE, Page};
 use crate::variation::keeps;
+pub use pending::BaseState;
 
 const UNKNOWN_ORDER: Fault = Fault::Malformed("the order of SQLite's writes to the WAL");
 
@@ -62,6 +63,8 @@ pub struct Connection {
     /// Whether the connection also sees transactions that Raft has not committed yet. This lets it start a write without waiting
     /// for those transactions.
     is_behind: bool,
+    /// The last of those transactions, for as long as the answers of an early transaction depend on it.
+    base: Option<Arc<Transaction>>,
     has_write_lock: bool,
     /// Whether new read transactions see an empty database instead of the real content.
     is_hidden: bool,
@@ -107,6 +110,7 @@ impl Connection {
             read_version: OnceLock::new(),
             first_page: None,
             is_behind: false,
+            base: None,
             has_write_lock: false,
             is_hidden: false,
             wal: Written::default(),
@@ -452,6 +456,7 @@ impl Connection {
             pages,
             sizes: (self.cached.1, size),
             replaces,
+            is_applied: false.into(),
         }
     }
 

@@ -85,7 +85,7 @@ pub enum Busy {
 pub(super) struct View {
     state: Arc<State>,
     /// The transactions on top of `state` that raft has not committed yet. Only a writer may see them.
-    pending: Vec<Arc<Transaction>>,
+    pub(super) pending: Vec<Arc<Transaction>>,
 }
 
 impl View {

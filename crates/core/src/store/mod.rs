@@ -64,7 +64,7 @@ pub use catalog::Summary;
 pub use checkpoint::FORMAT as CHECKPOINT_FORMAT;
 pub use command::is_intact;
 pub use conditions::{Fences, Reservation};
-pub use connection::Connection;
+pub use connection::{BaseState, Connection};
 pub use damage::PageId;
 pub use database::Busy;
 pub use disk::{Disk, Space};

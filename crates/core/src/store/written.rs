@@ -2,7 +2,7 @@
 //! if all members store their databases on disk.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
 use super::blocks::Blocks;
 use super::disk::Disk;
@@ -205,6 +205,8 @@ pub struct Transaction {
     /// Whether the transaction restores the database from a backup. If so, the next backup cannot be incremental.
     pub(super) replaces: bool,
     pub(super) demand: Demand,
+    /// Is set, under the lock of its database, when it leaves the pending ones because its entry was applied.
+    pub(super) is_applied: AtomicBool,
 }
 
 impl Transaction {

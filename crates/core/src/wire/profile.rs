@@ -36,6 +36,7 @@ const NODE_ID: u64 = 1 << 26;
 const CHAINS: u64 = 1 << 27;
 const SETUP: u64 = 1 << 30;
 const UNCHECKED: u64 = 1 << 33;
+const WHOLE: u64 = 1 << 36;
 const PREFERRED: u64 = 256;
 const URGENT: u64 = 512;
 const ORDERED_FILES: u64 = 4096;
@@ -166,6 +167,7 @@ impl Profile {
             (true, HEADER_FLAGS),
             (true, DELTAS),
             (true, CHAINS),
+            (true, WHOLE),
             (self.serves_leases, LEASES),
             (self.orders_files, ORDERED_FILES),
             (self.has_note, NOTE),
@@ -222,6 +224,11 @@ impl Profile {
     /// The same for the flags in a request's header.
     pub fn offers_header_flags(body: &[u8]) -> bool {
         Self::has_flag(body, HEADER_FLAGS)
+    }
+
+    /// The same for whole transactions.
+    pub fn offers_whole(body: &[u8]) -> bool {
+        Self::has_flag(body, WHOLE)
     }
 
     /// The same for `When::AfterSuccess`.

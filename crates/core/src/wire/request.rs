@@ -28,6 +28,12 @@ pub enum When {
     Bulk = 3,
     /// Like `InTransaction`, and only if the previous request was answered with a RESULT.
     AfterSuccess = 4,
+    /// Marks the BEGIN of a whole transaction. [protocol 5.4]
+    BeginsWhole = 5,
+    /// Like `AfterSuccess`, also for queries and after their rows. The leader keeps a copy of the answer.
+    InWhole = 6,
+    /// The same for COMMIT, which runs only if its receipt can hold those answers.
+    EndsWhole = 7,
 }
 
 impl Header {

@@ -14,13 +14,15 @@ use dqlitepy_connect::SECRET_VARIABLE;
 use super::values::{Kind, SECONDS};
 
 const PREFIX: &str = "DQLITEPY_";
+const PIPELINED: &str = "DQLITEPY_PIPELINED_COMMITS";
 
 /// The variables that no option stands for.
-pub(super) const WITHOUT_OPTION: [(&str, Kind); 17] = [
+pub(super) const WITHOUT_OPTION: [(&str, Kind); 18] = [
     (crate::config::VARIABLE, Kind::File),
     ("DQLITEPY_ASSERT", Kind::Word),
     ("DQLITEPY_METADATA_SERVICE", Kind::Word),
     ("DQLITEPY_PACKED_LOG", Kind::Word),
+    (PIPELINED, Kind::Word),
     ("DQLITEPY_READ_MODE", Kind::Word),
     ("DQLITEPY_REPLAY", Kind::Word),
     ("DQLITEPY_RUN_PARTS", Kind::Folder),
@@ -39,7 +41,7 @@ pub(super) const WITHOUT_OPTION: [(&str, Kind); 17] = [
 /// Further variables, without the prefix: of the pager, of extensions, of `run`'s program, of the bindings, of builds and of tests.
 const OTHERS: &str = "PAGER RUN_FOLDER RUN_SOCKET RUN_EXTENSION RUN_ATTACHED RUN_MOUNT LIBRARY STATIC_LIBRARY NO_PKG_CONFIG PREBUILT \
     PREBUILT_SHELL PREBUILT_STATIC RUSTC WITHOUT PROGRAM OLD_PROGRAM EARLIER_PROGRAM SANITIZED UNSHARED DJANGO_SUITE STORE_SEEDS \
-    BACKUP_SEED BACKUP_SEEDS BACKUP_ROUNDS RUN_LEASE NODE_EXTENSIONS READER_EXTENSIONS OPTIMIZE";
+    BACKUP_SEED BACKUP_SEEDS BACKUP_ROUNDS RUN_LEASE NODE_EXTENSIONS READER_EXTENSIONS OPTIMIZE RUN_PIPELINED";
 
 /// Sets a variable, or removes it if the value is empty, because templates write empty values for missing ones.
 pub(super) fn set(name: &OsStr, value: &str) {
@@ -54,6 +56,20 @@ pub(super) fn replace(name: &OsStr, value: Option<&str>) {
             None => env::remove_var(name),
             Some(value) => env::set_var(name, value),
         }
+    }
+}
+
+/// Hides the variable from this program's own sessions, and gives it back to the program of `run`.
+pub(super) fn pass_on_pipelining(is_users_program: bool) {
+    const HIDDEN: &str = "DQLITEPY_RUN_PIPELINED";
+    let (from, to) = if is_users_program {
+        (HIDDEN, PIPELINED)
+    } else {
+        (PIPELINED, HIDDEN)
+    };
+    if let Ok(value) = env::var(from) {
+        set(to.as_ref(), &value);
+        set(from.as_ref(), "");
     }
 }
 

@@ -72,6 +72,7 @@ pub(crate) fn parse() -> Invocation {
         process::exit(if is_service { NEEDS_OPERATOR } else { 1 })
     });
     let matches = hide_variables(Options::command()).try_get_matches_from(arguments);
+    environment::pass_on_pipelining(name == "run-program");
     // The library refuses the variable, because it cannot use it. Markers cannot either.
     if name != "marker" && name != "convert" {
         environment::set(SECRET_VARIABLE.as_ref(), "");

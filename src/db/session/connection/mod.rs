@@ -11,6 +11,7 @@ pub(super) mod legacy;
 pub(super) mod pipeline;
 pub(super) mod rows;
 pub(in crate::db) mod statements;
+pub(in crate::db) mod whole;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use dqlitepy_session_rules::policy::RECONNECT_PAUSE;
 use crate::client::{Broken, Conn, Opening};
 use crate::db::session::failure::{Failed, code, failure, not_run};
 use crate::db::session::transaction::{Cause, Transaction};
-use crate::db::session::{Attempt, Changes, Target};
+use crate::db::session::{Attempt, Changes, Target, pipelined};
 use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::monitoring;
@@ -78,6 +79,7 @@ struct Live {
     binds_many: bool,
     /// The answers to the next calls of a chain, each with its `reported_rowid`.
     answers: VecDeque<(Attempt<Changes>, Option<i64>)>,
+    pipelined: Option<pipelined::Open>,
 }
 
 impl Connection {
@@ -219,6 +221,17 @@ impl Connection {
     /// Like `is_inside`, but also counts a lost transaction that awaits its ROLLBACK.
     pub(super) fn in_transaction(&self) -> bool {
         !matches!(self.transaction, Transaction::None)
+    }
+
+    /// Call it after each statement of a session with pipelined commits.
+    pub(super) fn note_pipelined(&mut self, begins_with_lock: bool, database: &str) {
+        if !self.is_inside() {
+            self.live.pipelined = None;
+        } else if begins_with_lock {
+            self.live
+                .pipelined
+                .get_or_insert_with(|| pipelined::Open::new(database));
+        }
     }
 
     pub(super) fn has_more_rows(&self) -> bool {

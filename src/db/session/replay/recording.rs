@@ -89,7 +89,7 @@ pub(in crate::db::session) fn after(
             record.push(recorded(Method::Prepare), sql, [], seen);
         }
         Call::Describe(_) => record.push(recorded(Method::Describe), sql, [], seen),
-        Call::Prepare(_) | Call::Group(..) | Call::Requests(_) => {}
+        Call::Prepare(_) | Call::Group(..) | Call::Whole(..) | Call::Requests(_) => {}
     }
 }
 

@@ -129,6 +129,7 @@ impl Conn {
         self.checks_fences = Profile::offers_fences(self.last_body());
         self.holds = Profile::offers_holds(self.last_body());
         self.takes_chains = Profile::offers_chains(self.last_body());
+        self.takes_whole = Profile::offers_whole(self.last_body());
         self.takes_flags = Profile::offers_header_flags(self.last_body());
         self.takes_deltas = Profile::offers_deltas(self.last_body());
         self.revokes_guesses = Profile::offers_guesses(self.last_body());

@@ -74,6 +74,8 @@ pub struct Conn {
     pub(crate) takes_flags: bool,
     /// The same for `When::AfterSuccess`.
     takes_chains: bool,
+    /// The same for whole transactions.
+    pub takes_whole: bool,
     next_flags: u8,
     /// Whether the leader can answer instead. A call then gives up early enough to ask it.
     pub(crate) has_fallback: bool,
@@ -159,6 +161,7 @@ impl Conn {
             holds: false,
             takes_flags: false,
             takes_chains: false,
+            takes_whole: false,
             next_flags: 0,
             has_fallback: false,
             runs_statement: false,

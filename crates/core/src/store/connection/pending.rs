@@ -1,7 +1,9 @@
 //! Gives the pages of pending transactions to a client that writes behind them (docs/reference/protocol.md, 5.8).
+//! Also follows what becomes of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use super::Connection;
 use crate::pages::{Field, MOST_BEHIND, PAGE_SIZE, Page};
@@ -11,7 +13,33 @@ use crate::store::fault::Wait;
 use crate::store::written::Transaction;
 use crate::variation::tunable;
 
+/// What has become of the transactions that the holder of the write lock builds on.
+#[repr(C)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum BaseState {
+    Applied,
+    Pending,
+    #[default]
+    Lost,
+}
+
 impl Connection {
+    /// Remembers the pending transactions in the connection's view, also beyond its own transaction, or forgets them.
+    pub fn watch_base(&mut self, watches: bool) {
+        let view = self.view.as_ref().filter(|_| watches);
+        self.base = view.and_then(|view| view.pending.last().cloned());
+    }
+
+    /// Returns what has become of those transactions. The last one is applied only after all the others.
+    pub fn base_state(&self) -> BaseState {
+        let inner = self.database.inner.lock();
+        match self.base.as_ref().filter(|base| !base.is_applied.load(Relaxed)) {
+            None => BaseState::Applied,
+            Some(base) if !inner.is_broken && inner.pending.iter().any(|it| it.id == base.id) => BaseState::Pending,
+            Some(_) => BaseState::Lost,
+        }
+    }
+
     /// Returns true if a client may write behind the pending transactions. They must have few pages, and must neither shrink
     /// the database nor change its schema, because the client keeps the schema beyond its transaction.
     pub fn offers_pending(&self) -> bool {
