@@ -1,5 +1,6 @@
 """Statements that grow while SQLite compiles them neither kill a node nor keep it from its other work."""
 
+import itertools
 import resource
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -76,6 +77,28 @@ def test_a_growing_statement_is_refused_and_spares_its_transaction(capped, name)
     assert capped.execute("SELECT sum(a) FROM t0").fetchall() == [(3,)]
 
 
+# SQLite does not count the depth of what these contain.
+CLAUSES = [
+    "({}, 1)",
+    "sum(a) FILTER (WHERE {})",
+    "sum(a ORDER BY {})",
+    "sum(a) OVER (PARTITION BY {})",
+    "sum(a) OVER (ORDER BY {})",
+    "(SELECT 1 FROM (SELECT {}))",
+    "(SELECT 1 FROM t0 JOIN t0 AS y ON {})",
+    "(WITH w AS (SELECT {}) SELECT * FROM w)",
+    "(SELECT 1 WINDOW w AS (ORDER BY {}))",
+    "1 NOT IN json_each({})",
+]
+
+
+def test_no_clause_hides_the_depth_of_a_text(capped):
+    for clause, verb in itertools.product(CLAUSES, ["SELECT", "CREATE VIEW v AS SELECT"]):
+        before, after = clause.split("{}")
+        with pytest.raises(db.DatabaseError, match="tree is too large"):
+            capped.execute(f"{verb} {before * 160} a {(TERMS + after) * 160} FROM t0")
+
+
 def test_a_reader_and_the_embedding_process_are_refused_too(capped, remote):
     with closing(remote.cluster.connect()) as reader:
         reader.restrict("read_only")
@@ -119,6 +142,8 @@ def test_long_statements_keep_working(capped):
         (f"SELECT {'abs(' * 800}a{')' * 800} FROM t0", 2),
         (f"SELECT a{' BETWEEN 1 AND 2' * 990} FROM t0", 1),
         (f"SELECT a{' IN (1, 2, a)' * 990} FROM t0", 1),
+        (f"SELECT sum(a) FILTER (WHERE a{TERMS}){TERMS} FROM t0", 902),
+        (f"SELECT (SELECT b FROM (SELECT a{TERMS} AS b FROM t0))", 902),
         (" UNION ".join(["SELECT a FROM t0"] * 500), 2),
         (f"SELECT a FROM t0 WHERE a IN {tuple(range(100_000))}", 2),
     ]:
