@@ -1,6 +1,7 @@
 """`status --check` asks each member whether it would start and can write. A node replaces the files that it has lost."""
 
 import errno
+import json
 import os
 import shutil
 import subprocess
@@ -62,6 +63,35 @@ def test_a_write_after_the_open_segments_were_deleted_survives_with_all_before(t
         hosts.verify()
 
 
+def test_a_write_after_a_passing_check_avoids_segments_that_were_moved_away(tmp_path):
+    with Hosts(tmp_path, 1) as hosts:
+        begin(hosts)
+        for file in list(hosts[1].dir.glob("open-*")):
+            file.rename(tmp_path / file.name)
+        hosts.wait_for_check()
+        hosts.write()
+        hosts.launch()
+        hosts.verify()
+
+
+@pytest.mark.parametrize("size", [12_000, 1 << 20], ids=["some_entries", "all_entries"])
+def test_a_node_without_room_keeps_what_a_shortened_segment_still_has(tmp_path, preload, size):
+    def stored():
+        return json.loads(run("doctor", "--json", hosts[1].dir).stdout)["last_index"]
+
+    with Hosts(tmp_path, 1) as hosts:
+        begin(hosts, preload)
+        fail(hosts[1], "write tmp-*", errno.ENOSPC)
+        hosts[1].worker.pause()
+        os.truncate(segment := hosts[1].dir / "open-1", size)
+        before = stored()
+        hosts[1].worker.resume()
+        hosts.check()
+        wait_until(lambda: not segment.exists(), 30, hosts[1].log)
+        hosts[1].kill()
+        assert stored() >= before > 1
+
+
 def test_idle_members_replace_their_lost_files(tmp_path):
     with Hosts(tmp_path, 3) as hosts:
         begin(hosts)
@@ -93,6 +123,14 @@ def test_a_node_that_cannot_store_its_state_again_serves_only_reads_and_backups(
         hosts.write()
         hosts.launch()
         hosts.verify()
+
+
+def test_the_check_advises_a_backup_of_a_node_whose_directory_was_emptied(tmp_path):
+    with Hosts(tmp_path, 1) as hosts:
+        begin(hosts)
+        remove(hosts[1], "*")
+        hosts.fails(f"`dqlitepy backup {hosts.list} STORE`")
+        ok("backup", hosts.list, tmp_path / "store")
 
 
 def test_a_follower_without_its_log_acknowledges_nothing(tmp_path, preload):

@@ -42,6 +42,13 @@ def remove(hosts, host, rng, undo):
     any_file(host, rng).unlink()
 
 
+def move_away(hosts, host, rng, undo):
+    """Like `mv PREFIX* ..`. The files keep a link, and the node can still write to those that it has open."""
+    for file in list(host.dir.glob(f"{any_file(host, rng).name[:5]}*")):
+        if file.is_file():
+            file.rename(hosts.work / f"moved-{rng.getrandbits(64)}")
+
+
 def truncate(hosts, host, rng, undo):
     file = any_file(host, rng)
     os.truncate(file, int(file.stat().st_size * rng.choice([0, 0.001, rng.random()])))
@@ -93,6 +100,7 @@ def live_through(hosts, rng, faults):
             with suppress(libdqlitepy.Error):
                 hosts.write(rng.choice([0, 3]))
             if has_passed := passes(hosts):
+                hosts.write(rng.choice([0, 1]))
                 lost.kill()
                 hosts.launch(victim, witness)
                 hosts.verify()
@@ -102,7 +110,7 @@ def live_through(hosts, rng, faults):
                 print("   ", hosts.check().stderr.splitlines()[-1])
         if not has_passed:
             victim.kill()
-            if fault in (remove, truncate):
+            if fault in (remove, move_away, truncate):
                 shutil.rmtree(victim.dir)
             hosts.launch(victim)
         hosts.wait_for_check()
@@ -120,6 +128,7 @@ def test_a_passing_check_survives_any_fault(tmp_path):
     seed, count = map(int, os.environ.get("DQLITEPY_TEST_CHECK", f"{chosen_seed(2)} 30").split())
     print("seed", seed)
     rng = random.Random(seed)
-    faults = rng.choices([remove, truncate, change_mode, change_owner, change_setting, remount], [4, 4, 3, 3, 2, 1], k=count)
+    weights = {remove: 4, move_away: 4, truncate: 4, change_mode: 3, change_owner: 3, change_setting: 2, remount: 1}
+    faults = rng.choices(list(weights), list(weights.values()), k=count)
     with Hosts(tmp_path, 3, UNPRIVILEGED) as hosts:
         live_through(hosts, rng, faults)

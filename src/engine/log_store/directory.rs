@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use rustix::fs::{AtFlags, OFlags, StatxFlags, fcntl_setfl, statx};
+use rustix::io::Errno;
 
 use crate::engine::store::failures::{self, is_unsupported};
 use crate::engine::store::files::is_foreign_meta;
@@ -32,7 +33,7 @@ const ALLOCATING: &str = "allocating";
 const HEAVY_LOAD: Duration = Duration::from_millis(100);
 
 pub(super) struct Directory {
-    handle: OpenFile,
+    handle: Arc<OpenFile>,
     segment_size: usize,
     pub(super) has_direct_io: AtomicBool,
     /// The most bytes of a new segment that are filled with zeros.
@@ -75,7 +76,7 @@ impl Directory {
 
     fn of(handle: OpenFile, segment_size: usize) -> Self {
         Self {
-            handle,
+            handle: Arc::new(handle),
             segment_size,
             has_direct_io: AtomicBool::new(false),
             is_abandoned: AtomicBool::new(false),
@@ -188,8 +189,14 @@ impl Directory {
             }
         });
         allocated.inspect_err(|_| drop(self.remove(name)))?;
-        segment.allocated = Some(self.segment_size as u64);
-        // Some file systems count no links, or report sizes late.
+        segment.allocated = statx(&segment.file, c"", AtFlags::EMPTY_PATH, StatxFlags::INO)
+            .ok()
+            .map(|found| Allocated {
+                directory: Arc::clone(&self.handle),
+                inode: found.stx_ino,
+                size: self.segment_size as u64,
+            });
+        // Some file systems have no stable inode numbers, or report sizes late.
         if segment.is_deleted_or_cut() && self.size(name).is_ok() {
             segment.allocated = None;
         }
@@ -353,8 +360,15 @@ struct OpenFile {
     file: fs::File,
     name: String,
     dir: Arc<Path>,
-    /// The least size of an open segment.
-    allocated: Option<u64>,
+    allocated: Option<Allocated>,
+}
+
+/// What a start must find under the name of an open segment.
+struct Allocated {
+    directory: Arc<OpenFile>,
+    inode: u64,
+    /// A large append makes the file longer.
+    size: u64,
 }
 
 impl OpenFile {
@@ -414,15 +428,19 @@ impl File for OpenFile {
     }
 
     fn is_deleted_or_cut(&self) -> bool {
+        let Some(Allocated { directory, inode, size }) = &self.allocated else {
+            return false;
+        };
         // After a query of the file's times, newer kernels would update its inode with the next write.
-        let (how, wanted) = (
-            AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC,
-            StatxFlags::NLINK | StatxFlags::SIZE,
-        );
-        let is_harmed =
-            |least| statx(&self.file, c"", how, wanted).is_ok_and(|it| it.stx_nlink == 0 || it.stx_size < least);
+        let wanted = StatxFlags::INO | StatxFlags::SIZE;
+        // By name, because a file that was moved away, or that a copy by `cp -l` shares, still has a link.
+        let is_harmed = match statx(&directory.file, self.name.as_str(), AtFlags::STATX_DONT_SYNC, wanted) {
+            Ok(found) => found.stx_ino != *inode || found.stx_size < *size,
+            Err(error) => error == Errno::NOENT,
+        };
         // SAFETY: the function accepts any number.
-        self.allocated.is_some_and(is_harmed) && unsafe { glue_descriptor_is_ours(self.file.as_raw_fd()) }
+        let is_ours = |file: &fs::File| unsafe { glue_descriptor_is_ours(file.as_raw_fd()) };
+        is_harmed && is_ours(&self.file) && is_ours(&directory.file)
     }
 
     fn read_back(&self, into: &mut [u8]) -> io::Result<()> {

@@ -58,7 +58,7 @@ pub trait File: Send {
         Ok(())
     }
 
-    /// Returns true if another program has deleted or shortened this result of `Disk::allocate`. Does not wait for the disk.
+    /// Returns true if another program has deleted, moved or shortened this result of `Disk::allocate`. Reads only caches.
     fn is_deleted_or_cut(&self) -> bool {
         false
     }

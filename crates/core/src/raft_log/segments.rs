@@ -2,7 +2,7 @@
 
 use std::io::{self, ErrorKind};
 
-use super::disk::{File, if_found};
+use super::disk::{Access, File, if_found};
 use super::entries::{self, BATCH_HEADER, CHANGE, FIRST_BATCH, FORMAT, LogEntry};
 use super::names::{self, Closed};
 use super::{LogStore, damaged, sync_file};
@@ -18,6 +18,16 @@ pub struct OpenSegment {
     pub(super) used: usize,
     /// What `used` would be without packing. It ends the segment, because a start holds the unpacked entries in memory.
     pub(super) original: usize,
+}
+
+impl OpenSegment {
+    /// Reads the first `size` bytes. No write may follow.
+    fn beginning(&self, size: usize) -> io::Result<Vec<u8>> {
+        let mut bytes = Vec::new();
+        bytes.try_reserve_exact(size)?;
+        bytes.resize(size, 0);
+        self.file.read_back(&mut bytes).map(|()| bytes)
+    }
 }
 
 /// Work that blocks. `LogStore::run` does it.
@@ -118,6 +128,7 @@ impl LogStore {
         // The node must keep running, because its memory may have the only copy of these entries.
         if self.rescue(segment, &closed).is_err() {
             self.note_lost_files();
+            let _ = self.close_remains(segment, &name);
         }
         if_found(self.disk.remove(&name))?;
         self.disk.sync()
@@ -125,16 +136,27 @@ impl LogStore {
 
     /// Stores a segment that another program has deleted, moved or shortened, if its open file still has all entries.
     fn rescue(&self, segment: &OpenSegment, closed: &str) -> io::Result<()> {
-        let mut bytes = Vec::new();
-        bytes.try_reserve_exact(segment.used)?;
-        bytes.resize(segment.used, 0);
-        segment.file.read_back(&mut bytes)?;
+        let bytes = segment.beginning(segment.used)?;
         if entries::read(&bytes).1 != bytes.len() {
             return Err(ErrorKind::InvalidData.into());
         }
         // People delete these files when the disk is full.
         segment.file.set_len(segment.used as u64)?;
         self.create(closed, |draft| draft.write([&bytes[..]]))
+    }
+
+    /// Keeps the entries that the file `name` still has, in case the node stops before its next snapshot. This needs no room.
+    fn close_remains(&self, segment: &OpenSegment, name: &str) -> io::Result<()> {
+        let mut bytes = self.disk.read(name)?;
+        bytes.truncate(segment.used);
+        let (found, end) = entries::read(&bytes);
+        let count = found.count() as u64;
+        // The name may have passed to a copy from another time.
+        if count == 0 || segment.beginning(end)? != bytes[..end] {
+            return Err(ErrorKind::InvalidData.into());
+        }
+        let closed = names::closed(segment.first, segment.first + count - 1);
+        self.close_segment(&*self.disk.open(name, Access::Write)?, end, name, &closed)
     }
 
     /// Cuts an open segment to `size`, and gives it its final name.
