@@ -692,6 +692,7 @@ typedef struct {
   /**
    * The number of SQL bytes that a prepare request consumed, as in `tail_out` of dqlitepy_session_prepare. For
    * dqlitepy_queue_session_await_change, the database's new version, as in `version_out` of dqlitepy_session_await_change.
+   * After a failure of dqlitepy_queue_session_run_whole, the position of the failed statement, from 1, or else 0.
    */
   uint64_t tail;
 } dqlitepy_completion;
@@ -2573,6 +2574,42 @@ int dqlitepy_queue_statement_query(dqlitepy_handle queue,
 int dqlitepy_queue_statement_exec_batch(dqlitepy_handle queue, uint64_t token, dqlitepy_handle statement);
 
 /**
+ * Queues an asynchronous dqlitepy_session_run_whole with the currently bound values. The statements can be rebound or finalized at
+ * once.
+ *
+ * The result's `handle` refers to the rows of the first statement, and dqlitepy_rows_next_result gives those of the others. No call
+ * on them blocks. After a failure, `tail` is the position of the statement that has caused it, counted from 1, or else 0.
+ *
+ * @param queue the queue
+ * @param token is returned with the result
+ * @param session the session
+ * @param statements `count` statements of this session, as from dqlitepy_session_prepare_unchecked
+ * @param count the number of statements
+ * @note Does not block.
+ * @return as described for dqlitepy_queue_open
+ * @since 0.9.0
+ */
+int dqlitepy_queue_session_run_whole(dqlitepy_handle queue,
+                                     uint64_t token,
+                                     dqlitepy_handle session,
+                                     const dqlitepy_handle *statements,
+                                     uint64_t count);
+
+/**
+ * Takes the next statement's rows from a result of dqlitepy_queue_session_run_whole. Closing rows discards the later results that
+ * were not taken from them.
+ *
+ * @param rows the rows of one statement, which stay open
+ * @param next_out receives the next rows, which the caller closes with dqlitepy_rows_close. 0 after the last statement, for other
+ *   rows, at a second call and on failure
+ * @note Does not block.
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, or DQLITEPY_UNKNOWN if the results were lost for lack of memory
+ * @since 0.9.0
+ */
+int dqlitepy_rows_next_result(dqlitepy_handle rows,
+                              dqlitepy_handle *next_out);
+
+/**
  * Requests the next rows of a query after a read has returned DQLITEPY_MORE. The caller can continue reading once this request
  * completes with DQLITEPY_OK.
  *
@@ -3633,6 +3670,8 @@ int dqlitepy_client_set_weight(dqlitepy_handle handle,
  * Since 0.6.0, `unreached_voter` is null, or the id of a voter to which this voter has no working connection.
  * `note` is null, or the text of `dqlitepy_node_set_note`.
  *
+ * Since 0.9.0, `awaits_hosts` is true while a node that has run alone waits for the hosts before it in its list.
+ *
  * Since 0.8.0, `setup` is null for an older node, or has these members:
  *
  * - `voters` and `cluster`: the configured number of voters and list of addresses.
@@ -4379,7 +4418,7 @@ int dqlitepy_directory_addresses(const char *path,
  *   frees it with dqlitepy_free
  * @note Does not block, unless the disk does not answer.
  * @return DQLITEPY_OK, DQLITEPY_INVALID (no address was found, or the given file cannot be read or parsed) or DQLITEPY_INTERNAL
- *   (the data directory's info.yaml is unreadable or damaged)
+ *   (the data directory's info.yaml or cluster-id is unreadable or damaged)
  * @since 0.9.0
  */
 int dqlitepy_directory_cluster(const char *path,

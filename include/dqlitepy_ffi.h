@@ -215,6 +215,8 @@ int dqlitepy_queue_session_prepare(dqlitepy_handle queue, uint64_t token, dqlite
 int dqlitepy_queue_statement_exec(dqlitepy_handle queue, uint64_t token, dqlitepy_handle statement);
 int dqlitepy_queue_statement_query(dqlitepy_handle queue, uint64_t token, dqlitepy_handle statement);
 int dqlitepy_queue_statement_exec_batch(dqlitepy_handle queue, uint64_t token, dqlitepy_handle statement);
+int dqlitepy_queue_session_run_whole(dqlitepy_handle queue, uint64_t token, dqlitepy_handle session, const dqlitepy_handle *statements, uint64_t count);
+int dqlitepy_rows_next_result(dqlitepy_handle rows, dqlitepy_handle *next_out);
 int dqlitepy_queue_rows_more(dqlitepy_handle queue, uint64_t token, dqlitepy_handle rows);
 int dqlitepy_queue_rows_close(dqlitepy_handle queue, uint64_t token, dqlitepy_handle rows);
 int sqlite3_dqlitepy_init(void *connection, char **message_out, const void *api);

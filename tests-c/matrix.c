@@ -203,6 +203,8 @@ static const struct callee {
 	CALLEE(queue_statement_exec, "iqUm"),
 	CALLEE(queue_statement_query, "iqUm"),
 	CALLEE(queue_statement_exec_batch, "iqUm"),
+	CALLEE(queue_session_run_whole, "iqUeMC"),
+	CALLEE(rows_next_result, "irH"),
 	CALLEE(queue_rows_more, "iqUr"),
 	CALLEE(queue_rows_close, "iqUr"),
 	CALLEE(rows_step, "ir"),

@@ -1,11 +1,12 @@
 //! Exports the non-blocking request queue API. Each function copies the caller's arguments before it returns.
 
+use std::collections::VecDeque;
 use std::ffi::{c_char, c_int};
 use std::mem::MaybeUninit;
 use std::sync::Arc;
 
 use crate::client::Connector;
-use crate::db::{BoundStatement, PreparedStatement, ResultRows, SharedSession};
+use crate::db::{BoundStatement, PreparedStatement, ResultRows, SharedSession, without_rows};
 use crate::error::{Error, Kind, Result};
 use crate::ffi::guard::{guard, guard_always_on, guard_on, guard_release, message_of, remove_with_error, with};
 use crate::ffi::{alloc, args, dqlitepy_completion, dqlitepy_handle, dqlitepy_value, object, ret, rows_handle};
@@ -523,6 +524,75 @@ pub extern "C" fn dqlitepy_queue_statement_exec_batch(
     })
 }
 
+/// Queues an asynchronous dqlitepy_session_run_whole with the currently bound values. The statements can be rebound or finalized at
+/// once.
+///
+/// The result's `handle` refers to the rows of the first statement, and dqlitepy_rows_next_result gives those of the others. No call
+/// on them blocks. After a failure, `tail` is the position of the statement that has caused it, counted from 1, or else 0.
+///
+/// @param queue the queue
+/// @param token is returned with the result
+/// @param session the session
+/// @param statements `count` statements of this session, as from dqlitepy_session_prepare_unchecked
+/// @param count the number of statements
+/// @note Does not block.
+/// @return as described for dqlitepy_queue_open
+/// @since 0.9.0
+///
+/// # Safety
+/// `statements` is NULL or has `count` readable entries.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_queue_session_run_whole(
+    queue: dqlitepy_handle,
+    token: u64,
+    session: dqlitepy_handle,
+    statements: *const dqlitepy_handle,
+    count: u64,
+) -> c_int {
+    guard_on([queue, session], || {
+        // SAFETY: the caller's promise.
+        let handles = unsafe { args::list(statements, count, "statements") }?;
+        submit(queue, token, || {
+            let all = handles.iter().map(|it| object::<PreparedStatement>(*it)?.with_values());
+            Ok(Work::Whole(object(session)?, memory::collect(all, "statements")?))
+        })
+    })
+}
+
+/// Takes the next statement's rows from a result of dqlitepy_queue_session_run_whole. Closing rows discards the later results that
+/// were not taken from them.
+///
+/// @param rows the rows of one statement, which stay open
+/// @param next_out receives the next rows, which the caller closes with dqlitepy_rows_close. 0 after the last statement, for other
+///   rows, at a second call and on failure
+/// @note Does not block.
+/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, or DQLITEPY_UNKNOWN if the results were lost for lack of memory
+/// @since 0.9.0
+///
+/// # Safety
+/// `next_out` is NULL or writable.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_rows_next_result(rows: dqlitepy_handle, next_out: *mut dqlitepy_handle) -> c_int {
+    guard_always_on(
+        rows,
+        // SAFETY: the caller's promise.
+        with(unsafe { args::out(next_out, "next_out") }, |out| {
+            let later = std::mem::take(&mut *object::<ResultRows>(rows)?.later.lock());
+            *out = first_result(later)?;
+            Ok(())
+        }),
+    )
+}
+
+/// Returns a handle for the first result of a committed transaction, which then owns the others.
+fn first_result(mut results: VecDeque<ResultRows>) -> Result<dqlitepy_handle> {
+    let Some(mut first) = results.pop_front() else {
+        return Ok(0);
+    };
+    *first.later.get_mut() = results;
+    handle::insert(first).map_err(|error| without_rows(true, error))
+}
+
 /// Requests the next rows of a query after a read has returned DQLITEPY_MORE. The caller can continue reading once this request
 /// completes with DQLITEPY_OK.
 ///
@@ -621,6 +691,11 @@ fn fill(c: &mut dqlitepy_completion, outcome: Outcome) -> Result<()> {
             c.tail = tail as u64;
         }
         Outcome::Rows(rows) => c.handle = rows_handle(rows)?,
+        Outcome::Committed(results) => c.handle = first_result(results.into())?,
+        Outcome::FailedAt(position, error) => {
+            c.tail = position as u64 + 1;
+            return Err(error);
+        }
         Outcome::Version(version) => c.tail = version,
     }
     Ok(())

@@ -19,12 +19,13 @@ pub(crate) enum Work {
     Exec(BoundStatement),
     Query(BoundStatement),
     Batch(BoundStatement),
+    Whole(Arc<SharedSession>, Vec<BoundStatement>),
     LoadRows(Arc<ResultRows>),
     CloseRows(Arc<ResultRows>),
     CloseSession(Arc<SharedSession>),
 }
 
-/// The result of a successful request.
+/// The result of a request, unless that is only an error.
 pub(crate) enum Outcome {
     Done,
     Changed(Changes),
@@ -32,6 +33,10 @@ pub(crate) enum Outcome {
     /// The prepared statement (None if the SQL text held none), and the byte offset at which the unparsed text begins.
     Prepared(Option<PreparedStatement>, usize),
     Rows(ResultRows),
+    /// The result of each statement of a whole transaction.
+    Committed(Vec<ResultRows>),
+    /// A whole transaction has failed because of the statement at this position.
+    FailedAt(usize, Error),
     /// The new version (change counter) of a database that has changed.
     Version(u64),
 }
@@ -52,7 +57,7 @@ impl Work {
             Self::Script(session, _) | Self::Select(session, _) | Self::Prepare(session, _) => Some(session),
             Self::Exec(bound) | Self::Query(bound) | Self::Batch(bound) => Some(bound.session()),
             Self::LoadRows(rows) | Self::CloseRows(rows) => Some(rows.session()),
-            Self::CloseSession(session) => Some(session),
+            Self::Whole(session, _) | Self::CloseSession(session) => Some(session),
         }
     }
 
@@ -63,20 +68,24 @@ impl Work {
 
     pub(super) fn run(self, cancellation: &Cancellation) -> Result<Outcome> {
         let session = self.session().cloned();
-        let done = cancellation.cancel.cover(|| self.call(cancellation));
+        let mut failed = None;
+        let done = cancellation.cancel.cover(|| self.call(cancellation, &mut failed));
         let Some(session) = session else { return done };
-        done.map_err(|error| {
+        done.or_else(|error| {
             let error = match error.kind() {
                 // It was open when the request was made.
                 Kind::Misuse if session.is_closed() => Error::new(Kind::Shutdown, error.message()),
                 _ => error,
             };
             session.note(&error);
-            error
+            match failed {
+                Some(at) => Ok(Outcome::FailedAt(at, error)),
+                None => Err(error),
+            }
         })
     }
 
-    fn call(self, cancellation: &Cancellation) -> Result<Outcome> {
+    fn call(self, cancellation: &Cancellation, failed: &mut Option<usize>) -> Result<Outcome> {
         let opening = || Arc::clone(&cancellation.opening);
         let changed = |rows_affected| {
             Outcome::Changed(Changes {
@@ -99,6 +108,7 @@ impl Work {
             Self::Exec(bound) => bound.exec().map(Outcome::Changed),
             Self::Query(bound) => bound.query().map(loaded),
             Self::Batch(bound) => bound.exec_batch().map(changed),
+            Self::Whole(session, all) => session.run_whole(&all, failed).map(Outcome::Committed),
             Self::LoadRows(rows) => rows.load().map(|()| Outcome::Done),
             Self::CloseRows(rows) => rows.close().map(|()| Outcome::Done),
             Self::CloseSession(session) => {

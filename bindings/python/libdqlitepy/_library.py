@@ -37,6 +37,12 @@ class Completion(ctypes.Structure):
         ("tail", c_uint64),
     ]
 
+    def error(self, message: str | None) -> errors.Error:
+        error = errors.from_code(self.code, self.sqlite_code, message)
+        if self.tail:
+            error.statement_index = self.tail - 1
+        return error
+
 
 class RawColumn(ctypes.Structure):
     """dqlitepy_column."""
@@ -181,6 +187,12 @@ _NEWER_SIGNATURES: dict[str, list[Any]] = {
     "session_state": [Handle, POINTER(c_int), _TEXT_OUT],
     "session_resume": [Handle, c_char_p],
     "session_spare": [Handle, Handle, _HANDLE_OUT],
+    "session_set_pipelined_commits": [Handle, c_int],
+    "session_prepare_unchecked": [Handle, *_SQL, _HANDLE_OUT],
+    "session_run_whole": [Handle, POINTER(Handle), c_uint64, _HANDLE_OUT, POINTER(c_int64)],
+    "queue_session_run_whole": [*_TICKET, Handle, POINTER(Handle), c_uint64],
+    "rows_next_result": [Handle, _HANDLE_OUT],
+    "rows_changes": [Handle, *_NUMBERS_OUT, POINTER(c_int)],
     "session_restrict": [Handle, c_int],
     "session_client": [Handle, _HANDLE_OUT],
     "client_status": [Handle, c_char_p, _TEXT_OUT],

@@ -31,6 +31,7 @@ from libdqlitepy._driver.copies import Report
 from libdqlitepy._driver.forks import follow_forks
 from libdqlitepy._driver.options import LEGACY_TRANSACTION_CONTROL, AnyNode, Options, check_wait, parse_mode
 from libdqlitepy._driver.target import connect_arguments
+from libdqlitepy._driver.whole import Statements
 from libdqlitepy._leases.aio_held import AsyncHold
 from libdqlitepy._leases.aio_lease import Lease
 from libdqlitepy._leases.held import Fence
@@ -92,6 +93,7 @@ class connect:  # noqa: N801 (it is called like a function)
         read_mode: str | None = None,
         replay: bool | None = None,
         replay_limit: int | None = None,
+        pipelined_commits: bool | None = None,
         isolation_level: str | None = "",
         check_same_thread: bool = False,
     ) -> None:
@@ -107,6 +109,7 @@ class connect:  # noqa: N801 (it is called like a function)
             read_mode=read_mode,
             replay=replay,
             replay_limit=replay_limit,
+            pipelined_commits=pipelined_commits,
             isolation_level=isolation_level,
             check_same_thread=check_same_thread,
         )
@@ -298,6 +301,10 @@ class Connection(AsyncConnection, _Shortcuts):
         A transaction that interrupt(), an operator or a limit has ended is not repeated.
         """
         return cast("T", await self._repeat_transaction(function, timeout))
+
+    async def run_whole(self, statements: Statements) -> list[Cursor]:
+        """As run_whole() of a connection that waits. A cancelled call may have committed. Since 0.9.0."""
+        return await self._run_whole(statements, self.cursor)
 
     async def describe(self, sql: str) -> StatementInfo:
         """Returns the columns of a statement, and whether it only reads, without running it."""

@@ -23,6 +23,7 @@ from libdqlitepy._driver.forks import follow_forks
 from libdqlitepy._driver.options import LEGACY_TRANSACTION_CONTROL, AnyNode, Options, check_wait, parse_mode
 from libdqlitepy._driver.procedures import complete
 from libdqlitepy._driver.target import connect_arguments
+from libdqlitepy._driver.whole import Statements
 from libdqlitepy._leases.candidate import LeaseStatus
 from libdqlitepy._leases.held import Hold
 from libdqlitepy._leases.lease import BaseLease, Lease
@@ -148,6 +149,7 @@ def connect(
     read_mode: str | None = None,
     replay: bool | None = None,
     replay_limit: int | None = None,
+    pipelined_commits: bool | None = None,
     isolation_level: str | None = "",
     check_same_thread: bool = False,
 ) -> Connection:
@@ -160,6 +162,8 @@ def connect(
     docs/using/reads.md. `isolation_level` is as in the module sqlite3: None means `autocommit`. With `cluster_id` only that
     cluster is used, wherever `addresses` lead; see docs/operating/clusters.md. With `replay=True` a transaction of up to
     `replay_limit` bytes (default: 1 MiB) continues after a lost leader; see docs/using/replay.md.
+    With `pipelined_commits=True` (since 0.9.0) a transaction need not wait until earlier commits are durable, and its counts
+    and rowids are final only after its commit; see docs/using/write-rates.md.
     """
     options = Options(
         node,
@@ -173,6 +177,7 @@ def connect(
         read_mode=read_mode,
         replay=replay,
         replay_limit=replay_limit,
+        pipelined_commits=pipelined_commits,
         isolation_level=isolation_level,
         check_same_thread=check_same_thread,
     )
@@ -326,6 +331,15 @@ class Connection(BlockingConnection):
             if not stops:
                 raise
         raise stops.pop()
+
+    def run_whole(self, statements: Statements) -> list[Cursor]:
+        """Runs statements as one transaction, in one round trip: all or none, and once across a failover. Since 0.9.0.
+
+        Each entry is a statement, or a pair of a statement and its parameters. Each gets a cursor with its rows, `rowcount` and
+        `lastrowid`. An error has the failed entry's position in `statement_index`. The caller must have no open transaction,
+        and no statement may begin or end one. See docs/using/write-rates.md.
+        """
+        return complete(lambda: self._run_whole(statements, self.cursor))
 
     def describe(self, sql: str) -> StatementInfo:
         """Returns the columns of a statement, and whether it only reads, without running it."""

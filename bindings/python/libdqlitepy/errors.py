@@ -30,6 +30,8 @@ class Error(Exception):
 
     code: int = 0
     sqlite_errorcode: int = 0
+    statement_index: int | None = None
+    """The position, from 0, of the statement that has made run_whole fail; None for other causes. Since 0.9.0."""
 
     @property
     def message(self) -> str:

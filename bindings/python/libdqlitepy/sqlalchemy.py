@@ -148,7 +148,7 @@ class Dialect(SQLiteDialect):
                 addresses += value
             elif name in ("timeout", "busy_timeout"):
                 options[name] = float(value[-1])
-            elif name in ("replay", "check_same_thread"):
+            elif name in ("replay", "pipelined_commits", "check_same_thread"):
                 options[name] = asbool(value[-1])
             elif name == "replay_limit":
                 options[name] = int(value[-1])
@@ -163,7 +163,8 @@ class Dialect(SQLiteDialect):
                 raise exc.ArgumentError("shared needs dir and address, or connect_args={'node': Node(..., shared=True)}")
             else:
                 known = (
-                    "dir, address, cluster, marker, host, node, timeout, busy_timeout, replay, replay_limit, check_same_thread"
+                    "dir, address, cluster, marker, host, node, timeout, busy_timeout, replay, replay_limit, "
+                    "pipelined_commits, check_same_thread"
                 )
                 raise exc.ArgumentError(f"the URL has the unknown option {name!r}: there are {known}")
         if addresses:

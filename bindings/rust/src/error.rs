@@ -15,6 +15,7 @@ pub struct Error {
     code: i32,
     sqlite_code: i32,
     message: String,
+    statement_index: Option<usize>,
 }
 
 /// Why a call failed. docs/reference/errors.md says what to do in each case.
@@ -137,6 +138,18 @@ impl Error {
         }
     }
 
+    /// The position, from 0, of the statement that has made a whole transaction fail. None for other causes, such as its commit.
+    /// Since 0.9.
+    #[must_use]
+    pub fn statement_index(&self) -> Option<usize> {
+        self.statement_index
+    }
+
+    pub(crate) fn at(mut self, position: i64) -> Self {
+        self.statement_index = position.try_into().ok();
+        self
+    }
+
     /// The effect of the failed call on the database.
     #[must_use]
     pub fn outcome(&self) -> Outcome {
@@ -152,6 +165,7 @@ impl Error {
             kind: ErrorKind::of(code),
             code,
             sqlite_code,
+            statement_index: None,
             message: message.unwrap_or_else(|| format!("the library reports code {code}")),
         }
     }

@@ -251,6 +251,8 @@ unsafe extern "C" {
     pub(crate) fn dqlitepy_queue_statement_exec(queue: u64, token: u64, statement: u64) -> c_int;
     pub(crate) fn dqlitepy_queue_statement_query(queue: u64, token: u64, statement: u64) -> c_int;
     pub(crate) fn dqlitepy_queue_statement_exec_batch(queue: u64, token: u64, statement: u64) -> c_int;
+    pub(crate) fn dqlitepy_queue_session_run_whole(queue: u64, token: u64, session: u64, statements: *const u64, count: u64) -> c_int;
+    pub(crate) fn dqlitepy_rows_next_result(rows: u64, next_out: *mut u64) -> c_int;
     pub(crate) fn dqlitepy_queue_rows_more(queue: u64, token: u64, rows: u64) -> c_int;
     pub(crate) fn dqlitepy_queue_rows_close(queue: u64, token: u64, rows: u64) -> c_int;
     pub(crate) fn dqlitepy_generate_node_id(address: *const c_char) -> u64;

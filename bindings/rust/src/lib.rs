@@ -48,6 +48,7 @@ mod statement;
 mod tls;
 mod transaction;
 mod value;
+mod whole;
 
 pub use backup::RestoreMode;
 pub use client::{Client, Member, Placement, Role};

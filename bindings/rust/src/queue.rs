@@ -17,6 +17,7 @@ use crate::rows::{Rows, Step};
 use crate::statement::{Statement, count};
 use crate::tls::Tls;
 use crate::value::Value;
+use crate::whole::queued_results;
 
 /// Takes requests without blocking, and collects their results. Its descriptor is readable while results wait.
 ///
@@ -60,6 +61,8 @@ pub enum Reply {
         /// The rowid of the last INSERT or REPLACE, or 0.
         last_insert_rowid: i64,
     },
+    /// A whole transaction is committed. No call on its results blocks. Since 0.9.
+    Committed(Vec<Rows<'static>>),
     /// The database has changed, and has this version.
     Version(u64),
     /// More rows have arrived, or something was closed.
@@ -74,6 +77,7 @@ enum Expected {
     Rows,
     MoreRows { is_fetching: Arc<AtomicBool> },
     Executed,
+    Committed,
     Version,
     Done,
 }
@@ -141,7 +145,7 @@ impl Queue {
             token: Token(raw.token),
             result: match raw.code {
                 ffi::OK => reply(expected, &raw),
-                code => Err(Error::new(code, raw.sqlite_code, message)),
+                code => Err(Error::new(code, raw.sqlite_code, message).at(raw.tail as i64 - 1)),
             },
         }))
     }
@@ -220,6 +224,22 @@ impl Queue {
         // SAFETY: the text has the given size, there are `width` times `height` values, and the call copies them.
         self.submit(Expected::Executed, |queue, token| unsafe {
             ffi::dqlitepy_queue_session_exec_batch(queue, token, session, text, size(sql), raw.as_ptr(), width, height)
+        })
+    }
+
+    /// Submits [`Connection::run_whole`]. Its result is a [`Reply::Committed`]. Since 0.9.
+    pub fn run_whole(&self, connection: &Connection, statements: &[(&str, &[Value])]) -> Result<Token> {
+        let bound = connection.bind_each(statements)?;
+        let handles: Vec<u64> = bound.iter().map(|it| it.handle).collect();
+        // SAFETY: the array has the given length, and the call copies its statements.
+        self.submit(Expected::Committed, |queue, token| unsafe {
+            ffi::dqlitepy_queue_session_run_whole(
+                queue,
+                token,
+                connection.session,
+                handles.as_ptr(),
+                handles.len() as u64,
+            )
         })
     }
 
@@ -324,6 +344,7 @@ fn reply(expected: Expected, raw: &RawCompletion) -> Result<Reply> {
             changes: count(raw.rows_affected),
             last_insert_rowid: raw.last_insert_id,
         },
+        Expected::Committed => Reply::Committed(queued_results(raw.handle)?),
         Expected::Version => Reply::Version(raw.tail),
         Expected::MoreRows { .. } | Expected::Done => Reply::Done,
     })

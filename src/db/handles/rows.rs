@@ -54,6 +54,8 @@ pub(crate) struct ResultRows {
     loaded: AtomicBool,
     /// The statement's changes, which count only if `Stream::has_succeeded`.
     changes: Option<Changes>,
+    /// The results of the next statements of a queued whole transaction.
+    pub(crate) later: Mutex<VecDeque<Self>>,
 }
 
 struct Stream {
@@ -116,6 +118,7 @@ pub(crate) fn start(
         closing: AtomicBool::new(false),
         loaded: AtomicBool::new(false),
         changes: None,
+        later: Mutex::default(),
     })
 }
 
@@ -156,6 +159,7 @@ impl ResultRows {
             closing: AtomicBool::new(false),
             loaded: AtomicBool::new(false),
             changes: None,
+            later: Mutex::default(),
         }
     }
 

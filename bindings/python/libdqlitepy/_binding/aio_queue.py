@@ -121,7 +121,7 @@ class Queue:
             if result.code == errors.OK:
                 pending.end(Result(result.handle, result.last_insert_id, result.rows_affected, result.tail))
             else:
-                pending.end(errors.from_code(result.code, result.sqlite_code, message))
+                pending.end(result.error(message))
         if not self._waiting:
             self._loop = None
             # The task runs first, and often submits its next request. Watching anew would add a third to a short query.

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import select
 from collections.abc import Callable
-from ctypes import c_int64
+from ctypes import Array, c_int64
 from types import BuiltinFunctionType
 
 from libdqlitepy import _steps
 from libdqlitepy._binding.waiting import Request
-from libdqlitepy._library import Completion, Handle, lib
+from libdqlitepy._library import Completion, Handle, check, lib
 from libdqlitepy.errors import OK
 
 
@@ -19,6 +19,9 @@ class BlockingCalls:
     def __init__(self) -> None:
         self.script, self.batch = lib.dqlitepy_session_exec, lib.dqlitepy_statement_exec_batch
         self.change, self.query = _steps.change, _steps.query
+
+    def whole(self, session: Handle, statements: Array[Handle], rows: Array[Handle], failed: c_int64) -> int:
+        return int(lib.dqlitepy_session_run_whole(session, statements, len(statements), rows, failed))
 
     def catch_up(self, session: int) -> None:
         """Does nothing: no Python code runs in a thread while it is inside the library."""
@@ -43,6 +46,11 @@ class GreenCalls:
         count.value = result.rows_affected
         return int(result.code)
 
+    def whole(self, session: Handle, statements: Array[Handle], rows: Array[Handle], failed: c_int64) -> int:
+        result = self.request(lib.dqlitepy_queue_session_run_whole, session, statements, len(statements))
+        take_results(result.handle, rows)
+        return int(result.code)
+
     def query(self, statement: Handle, rows: Handle) -> int:
         result = self.request(lib.dqlitepy_queue_statement_query, statement)
         rows.value = result.handle
@@ -63,6 +71,14 @@ class GreenCalls:
                 return request.result() if request.code == OK else Completion(code=request.code)
         finally:
             self._is_waiting = was_waiting
+
+
+def take_results(first: int, rows: Array[Handle]) -> None:
+    """Fills `rows` from the handle in the result of a queued whole transaction."""
+    following = Handle(first)
+    for at in range(len(rows) if first else 0):
+        rows[at] = following.value
+        check(lib.dqlitepy_rows_next_result(rows[at], following))
 
 
 def choose_calls() -> BlockingCalls | GreenCalls:

@@ -57,7 +57,7 @@ class Request:
             check(lib.dqlitepy_queue_poll(self._queue, byref(result), 1, byref(count)))
         message = taken(result.message)
         if result.code != errors.OK:
-            raise errors.from_code(result.code, result.sqlite_code, message)
+            raise result.error(message)
         return result
 
     def cancel(self) -> None:

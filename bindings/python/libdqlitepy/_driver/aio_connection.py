@@ -12,10 +12,12 @@ from typing import Any, TypeVar, cast
 from libdqlitepy import _steps, _turns
 from libdqlitepy._binding.aio_queue import OTHER_LOOP, Queue
 from libdqlitepy._binding.aio_shield import interruptible, on_thread, shielded
+from libdqlitepy._binding.calls import take_results
 from libdqlitepy._driver import reads
 from libdqlitepy._driver.copies import Copy, Report
 from libdqlitepy._driver.procedures import Pending, Steps
 from libdqlitepy._driver.transactions import Transactions
+from libdqlitepy._driver.whole import Whole
 from libdqlitepy._library import lib
 from libdqlitepy._sql.inquiries import target_of
 from libdqlitepy._sql.statement import Statement, prepared, sql_bytes
@@ -197,6 +199,11 @@ class AsyncConnection(Transactions):
         await self._buffer_rows()
         encoded = sql_bytes(sql)
         await self._queue.request(lib.dqlitepy_queue_session_exec, self._open(), encoded, len(encoded), None, 0)
+
+    async def _send_whole(self, whole: Whole) -> None:
+        await self._ready(self._open(), whole.only_reads)
+        request = (lib.dqlitepy_queue_session_run_whole, self._open(), whole.handles, len(whole.handles))
+        take_results((await self._queue.request(*request, unwanted=lib.dqlitepy_rows_close)).handle, whole.rows)
 
     async def _follow_grants(self, *, only_reads: bool = False) -> None:
         while (grant := needed_fence(self, only_reads=only_reads)) is not self._fence:

@@ -28,6 +28,7 @@ from libdqlitepy._driver import reads
 from libdqlitepy._driver.copies import Copy, Report
 from libdqlitepy._driver.procedures import Pending, Steps, complete
 from libdqlitepy._driver.transactions import Transactions
+from libdqlitepy._driver.whole import Whole
 from libdqlitepy._library import Handle, check, lib, taken
 from libdqlitepy._sql.statement import Statement, prepared, sql_bytes
 from libdqlitepy._turns.grants import needed_fence, switch_fence, ties
@@ -391,6 +392,18 @@ class BlockingConnection(Transactions):
                 complete(self._ensure_transaction, mode)
             elif not (code := function(guard, *outputs)) or has_run(guard, code):
                 return
+
+    def _send_whole(self, whole: Whole) -> None:
+        failed = c_int64(-1)
+        try:
+            while True:
+                guard = self._ready(self._open(), whole.only_reads)
+                if has_run(guard, self._calls.whole(guard, whole.handles, whole.rows, failed)):
+                    return
+        except Error as error:
+            if failed.value >= 0:
+                error.statement_index = failed.value
+            raise
 
     def _send(self, batch: Batch) -> None:
         if batch.failure:

@@ -85,6 +85,17 @@ def is_autocommit(value: object) -> bool:
     return bool(value) and value != LEGACY_TRANSACTION_CONTROL
 
 
+def _pipelining(is_on: bool | None) -> bool | None:
+    """Returns None if the library's default applies."""
+    if is_on not in (None, False, True):
+        raise errors.ProgrammingError(f"pipelined_commits is True, False or None, not {is_on!r}")
+    if hasattr(lib, "dqlitepy_session_set_pipelined_commits"):
+        return is_on
+    if is_on:
+        raise errors.NotSupportedError("pipelined_commits needs libdqlitepy.so 0.9 or later")
+    return None
+
+
 class Options:
     """The checked arguments of connect()."""
 
@@ -102,6 +113,7 @@ class Options:
         read_mode: str | None,
         replay: bool | None,
         replay_limit: int | None,
+        pipelined_commits: bool | None,
         isolation_level: str | None,
         check_same_thread: bool,
     ) -> None:
@@ -134,6 +146,7 @@ class Options:
         self.pragma = None if busy_timeout is None or self.target else f"PRAGMA busy_timeout = {self.busy_ms}"
         self.reads = parse_read_mode(read_mode) if read_mode else None
         self.replay = replay_bytes(replay, replay_limit, node._replay if isinstance(node, Node) else None)
+        self.pipelined_commits = _pipelining(pipelined_commits)
         self.autocommit = is_autocommit(autocommit) or isolation_level is None
         self.expects_open_transaction = autocommit is False
         self.level = "" if isolation_level is None else parse_isolation_level(isolation_level)
@@ -153,3 +166,5 @@ class Options:
             check(lib.dqlitepy_session_set_read_mode(session, *self.reads))
         if self.replay is not None:
             check(lib.dqlitepy_session_set_replay(session, self.replay))
+        if self.pipelined_commits is not None:
+            check(lib.dqlitepy_session_set_pipelined_commits(session, self.pipelined_commits))

@@ -21,6 +21,7 @@ _OPTIONS = (
     "read_mode",
     "replay",
     "replay_limit",
+    "pipelined_commits",
     "isolation_level",
     "check_same_thread",
 )
@@ -63,7 +64,7 @@ class Target:
         if options.get("timeout") is not None and self.timeout_ms is not None:
             raise errors.ProgrammingError("give either timeout or timeout_ms")
         arguments = {"node": self, "database": self.database, **options}
-        for key in ("autocommit", "replay", "check_same_thread"):
+        for key in ("autocommit", "replay", "pipelined_commits", "check_same_thread"):
             if isinstance(word := options.get(key), str) and word:
                 arguments[key] = parse_switch(key, word)
         if options.get("replay_limit") is not None:

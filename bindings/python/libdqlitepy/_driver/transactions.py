@@ -12,6 +12,7 @@ from libdqlitepy import _steps, _turns, errors
 from libdqlitepy._driver import reads
 from libdqlitepy._driver.procedures import Pending, Steps, procedure
 from libdqlitepy._driver.session import Session
+from libdqlitepy._driver.whole import C, Statements, Whole
 from libdqlitepy._sql.inquiries import schema_says_fail
 from libdqlitepy._sql.statement import Statement
 from libdqlitepy._turns import callers, levels, messages
@@ -188,7 +189,7 @@ class Transactions(Session):
     @procedure
     def _begin_attempt(self, repeats: Repeats) -> Steps[None]:
         self._send_early()
-        refuse_open_transaction(self._in_transaction)
+        refuse_open_transaction(self._in_transaction, "run_transaction")
         levels.refuse_late_member(self._turns.scopes.current())
         self._turns.repeats = repeats
         try:
@@ -209,6 +210,28 @@ class Transactions(Session):
             raise
         yield from self._exit_block(None, False)
         return result
+
+    # -- run_whole
+
+    @procedure
+    def _run_whole(self, statements: Statements, new_cursor: Callable[[], C]) -> Steps[list[C]]:
+        whole = Whole(self._open(), statements)
+        cursors = [new_cursor() for _ in whole.statements]  # after the commit, another thread's close() could make this fail
+        yield from self._turn(self._commit_whole, whole, purpose="begin")
+        return whole.fill(cursors)
+
+    @procedure
+    def _commit_whole(self, whole: Whole) -> Steps[None]:
+        self._send_early()
+        refuse_open_transaction(self._in_transaction, "run_whole")
+        if not whole.only_reads:
+            levels.refuse_late_member(self._turns.scopes.current())
+        self._has_unprotected_read = False
+        self._has_temporary |= any(it.kind.names_temporary for it in whole.statements)
+        yield from self._wait(self._send_whole(whole))
+
+    def _send_whole(self, whole: Whole) -> Pending:
+        raise NotImplementedError
 
     # -- an implicit transaction in which every change has failed
 

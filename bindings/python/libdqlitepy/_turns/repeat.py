@@ -32,6 +32,6 @@ class Repeats:
         return not self.was_stopped and self._attempts < MOST_ATTEMPTS and time.monotonic() < self._deadline
 
 
-def refuse_open_transaction(in_transaction: bool) -> None:
+def refuse_open_transaction(in_transaction: bool, call: str) -> None:
     if in_transaction:
-        raise ProgrammingError("run_transaction begins a transaction of its own: commit or roll back the open one first")
+        raise ProgrammingError(f"{call} begins a transaction of its own: commit or roll back the open one first")

@@ -96,3 +96,36 @@ fn requests_wait_are_cancelled_and_fill_the_queue() -> TestResult {
     assert_eq!(kind(queue.cancel(endless)), Some(ErrorKind::NotFound));
     Ok(())
 }
+
+#[test]
+fn a_whole_transaction_has_the_same_results_with_and_without_a_queue() -> TestResult {
+    let (it, queue) = (single()?, Queue::new(0)?);
+    let db = it.node.open("test.db")?;
+    let (insert, none, one, two) = ("INSERT INTO t VALUES (?)", params![], params![1], params![2]);
+    let good = [
+        (insert, one),
+        (insert, two),
+        ("SELECT count(*) FROM t", none),
+        ("DELETE FROM t", none),
+    ];
+    let queued = expect!(queue.run_whole(&db, &good), Reply::Committed(results) => results);
+    for mut results in [db.run_whole(&good)?, queued] {
+        assert_eq!(results[1].changes()?.last_insert_rowid, Some(2));
+        assert_eq!(results[2].next().transpose()?.as_deref(), Some(two));
+        assert_eq!(results[3].changes()?.rows, 2);
+    }
+    let bad = [(insert, one), (insert, one), (insert, two)];
+    for error in [
+        db.run_whole(&bad).err(),
+        reply(&queue, queue.run_whole(&db, &bad)?)?.err(),
+    ] {
+        assert_eq!(
+            error.map(|it| (it.kind(), it.statement_index())),
+            Some((ErrorKind::Sqlite(19), Some(1)))
+        );
+    }
+    let unbound = db.run_whole(&[(insert, one), (insert, none)]).err();
+    assert_eq!(unbound.and_then(|it| it.statement_index()), Some(1));
+    assert_eq!(db.execute("DELETE FROM t", none)?, 0);
+    Ok(())
+}
