@@ -298,9 +298,28 @@ def test_a_lone_node_takes_no_write_and_no_member_before_the_first_host_answers(
         second.wait_for_log(f"it waits for {first.address}")
         with pytest.raises(Raised, match="has run alone"):
             second.write(7)
+    done = run("status", "--timeout", "1", second.dir)
+    assert f"put {second.address} first" in done.stdout + done.stderr
+    assert "dqlitepy recover" not in done.stdout + done.stderr
     first.start(hosts)
     third.write(8)
     assert first.rows() == third.rows() == ([0, 8] if kind == "lone" else [1, 8])
+
+
+def test_the_host_that_continues_restarts_alone_but_its_clone_waits(make_hosts):
+    first, winner, clone = hosts = make_hosts(3)
+    prepare(hosts, ["unused", "lone", "empty"])
+    winner.start(hosts)
+    winner.wait_for_log(f"it waits for {first.address}")
+    start_unless_refused(first, hosts)
+    winner.write(7)
+    stop(*hosts)
+    winner.start(hosts)
+    assert winner.rows() == [1, 7]
+    stop(winner)
+    shutil.copytree(winner.dir, clone.dir)
+    clone.start([first, clone])
+    clone.wait_for_log(f"it waits for {first.address}")
 
 
 @pytest.mark.parametrize(("mistake", "tls"), [("others", False), ("itself first", True), ("localhost", False)])

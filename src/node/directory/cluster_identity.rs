@@ -6,6 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
+use twox_hash::XxHash3_64;
 
 use crate::client::{ClusterId, Identity};
 use crate::error::Result;
@@ -56,6 +57,19 @@ impl ClusterIdentity {
         self.stored.lock().as_ref().is_some_and(|stored| stored.alone)
     }
 
+    /// Records that this lone node may serve as the last one of `hosts`. A second member removes the record.
+    pub(crate) fn note_turn(&self, hosts: &[String]) -> Result<()> {
+        let stored = self.stored.lock().clone().filter(|it| it.alone);
+        stored.map_or(Ok(()), |it| {
+            files::replace(&self.dir, CLUSTER_ID, &format!("{}{}{ALONE}", it.identity, turn(hosts)))
+        })
+    }
+
+    pub(crate) fn has_had_turn(&self, hosts: &[String]) -> bool {
+        let text = files::read_checked(&self.dir, CLUSTER_ID).ok().flatten();
+        text.is_some_and(|it| it.contains(&turn(hosts)))
+    }
+
     /// Generates and stores a random identity for a cluster that has none. `alone` is true if this node is the only member.
     pub(crate) fn create(&self, alone: bool) -> Result<()> {
         self.store(Identity::random(), alone)
@@ -84,6 +98,11 @@ impl ClusterIdentity {
         let before = self.stored.lock().replace(Stored { identity, alone });
         files::replace(&self.dir, CLUSTER_ID, &text).inspect_err(|_| *self.stored.lock() = before)
     }
+}
+
+/// The line has a hash, because the file's length is limited. It does not match in a clone with another address or list.
+fn turn(hosts: &[String]) -> String {
+    format!("serves {:016x}\n", XxHash3_64::oneshot(hosts.join(",").as_bytes()))
 }
 
 pub(crate) const REPLACED_ADVICE: &str = "to join the recovered cluster, start the node with an empty data directory, and keep this \

@@ -6,6 +6,7 @@
 //!
 //! Under that bootstrap, a lone node takes no clients and no members until each host before it in the list has no cluster or has
 //! withdrawn. So at most one of them acknowledges writes. The first host waits for nobody, so that it can grow into a cluster.
+//! A node that has served under its list restarts without the others, because none of them founds a cluster without its answer.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -84,14 +85,23 @@ impl OtherCluster {
 /// learns that it must not found a cluster.
 pub(crate) fn await_turn(node: &Instance, pause: Pause<'_>) -> Result<()> {
     let (slot, mut limit) = (Arc::default(), LOOK);
+    let (me, identity) = (&node.me().address, node.callbacks().identity());
+    let earlier = listed(node).into_iter().take_while(|it| it != me);
+    let hosts: Vec<String> = earlier.chain([me.clone()]).collect();
+    let must_wait = is_unanimous(node) && hosts.len() > 1 && !identity.has_had_turn(&hosts);
     loop {
         node.check()?;
         let obstacle = match node.status().and_then(|status| look(node, &status, limit, &slot)) {
             Ok(None) => return Ok(()),
             Ok(Some((_, Some(other)))) if other.is_certain => return Err(other.yield_to(node)),
+            Ok(Some(_)) if !must_wait => return Ok(()),
             Ok(Some((survey, _))) => match earlier_hosts(node, &survey) {
                 Some(obstacle) => obstacle,
-                None => return Ok(()),
+                None => {
+                    // A full disk must not prevent the start. Without the record, the next one waits again.
+                    let _ = identity.note_turn(&hosts);
+                    return Ok(());
+                }
             },
             // An engine that applies a long log may answer late.
             Err(error) => {
@@ -125,7 +135,7 @@ fn earlier_hosts(node: &Instance, survey: &Survey) -> Option<Error> {
         .filter(|(address, _)| place(&listed, address) < place(&listed, me))
         .map(|(address, why)| format!("{address} ({why})"))
         .collect();
-    (is_unanimous(node) && !awaited.is_empty()).then(|| {
+    (!awaited.is_empty()).then(|| {
         let message = format!(
             "the node at {me} has run alone, and does not serve while a host before it in the list may have other data; it waits \
              for {}. What to do: start those hosts, with empty data directories if this host's data is to continue. Or put {me} \
