@@ -146,7 +146,7 @@ pub unsafe extern "C" fn dqlitepy_directory_addresses(path: *const c_char, csv_o
 ///   frees it with dqlitepy_free
 /// @note Does not block, unless the disk does not answer.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID (no address was found, or the given file cannot be read or parsed) or DQLITEPY_INTERNAL
-///   (the data directory's info.yaml is unreadable or damaged)
+///   (the data directory's info.yaml or cluster-id is unreadable or damaged)
 /// @since 0.9.0
 ///
 /// # Safety

@@ -220,6 +220,40 @@ def test_a_directory_without_an_id_and_a_plain_list_trust_the_address(scene, tmp
     assert "blog post" in output(shutil.copy(scene.shop / "cluster.yaml", scene.shop / "other.yaml"), "app.db", READ)
 
 
+@pytest.mark.parametrize("fault", ["damaged", pytest.param("Permission denied", marks=pytest.mark.needs("root"))])
+def test_an_unreadable_id_is_no_reason_to_trust_the_address(scene, tmp_path, fault):
+    shop = shutil.copytree(scene.shop, tmp_path / "shop", ignore=shutil.ignore_patterns("cluster-id.copy"))
+    keys, own = f"dir = {shop}\naddress = {scene.address}\n", (shop / "cluster-id").read_text().split()[0]
+    (tmp_path / "marker").write_text(f"dqlitepy marker 1\n{keys}end\n")
+    (tmp_path / "pinned").write_text(f"dqlitepy marker 1\n{keys}cluster_id = {own}\nend\n")
+    (tmp_path / "shop.toml").write_text(f'dir = "{shop}"\naddress = "{scene.address}"\n')
+    if fault == "damaged":
+        (shop / "cluster-id").write_text("")
+    else:
+        shop.chmod(0o700)
+        os.chown(shop, 65533, 65533)
+
+    def status(*words):
+        limits = ["setpriv", "--bounding-set=-dac_override,-dac_read_search"] * (fault != "damaged")
+        tls = ["--tls-secret", "secret"] * (scene.shop / "cluster.crt").exists()
+        done = subprocess.run([*limits, PROGRAM, "status", *tls, *words], capture_output=True, text=True, timeout=60)
+        assert done.returncode != 0, done.stdout
+        return done.stdout + done.stderr
+
+    for words in ([tmp_path / "marker"], ["--config", tmp_path / "shop.toml"], [shop]):
+        assert re.search(f"cluster-id: .*{fault}", said := status(*words)), said
+    assert "not to the pinned cluster" in status(tmp_path / "pinned")
+
+
+@pytest.mark.usefixtures("isolated")
+def test_a_node_that_serves_is_reached_despite_a_damaged_id():
+    with serving("shop", free_address()):
+        fill("shop", "order")
+        for path in Path("shop").glob("cluster-id*"):
+            path.write_text("")
+        assert "order" in output("shop", "app.db", READ)
+
+
 @pytest.mark.usefixtures("isolated")
 @pytest.mark.parametrize("is_deleted", [False, True], ids=["kept", "deleted"])
 def test_a_connection_that_outlives_its_node_waits_for_its_own_cluster(is_deleted):
@@ -265,6 +299,24 @@ def test_a_running_backup_skips_the_stranger_and_follows_a_recovery():
             wait_until(lambda: stored() == ["order", "recovered"], 60, log.read_text)
 
 
+@pytest.mark.usefixtures("isolated")
+@pytest.mark.parametrize("named", ["shop", "./marker"])
+def test_a_backup_that_starts_before_its_node_has_joined_skips_a_later_stranger(named):
+    first, second, log = free_address(), free_address(), Path("backup.log")
+    Path("marker").write_text(f"dqlitepy marker 1\ndir = shop\naddress = {second}\nend\n")
+    with contextlib.ExitStack() as stack:
+        with running("shop.log", "serve", "shop", "--address", second, "--cluster", f"{first},{second}"):
+            wait_until(Path("shop/dqlite-lock").exists, 30)
+            stack.enter_context(running(log, "backup", "--follow", "--timeout", "2", named, "store"))
+            wait_until(log.read_text, 30)
+            with serving("founder", first):
+                fill("founder", "order")
+                wait_until(lambda: "app.db" in run("backup", "--list", "store").stdout, 30, log.read_text)
+        with serving("blog", second):
+            fill("blog", "post")
+            wait_until(lambda: REFUSAL in log.read_text(), 30, log.read_text)
+
+
 def test_the_shop_can_leave_the_port_to_the_stranger(scene, tmp_path):
     shop = shutil.copytree(scene.shop, tmp_path / "shop")
     output("move", shop, "--address", scene.unused, "--yes")
@@ -306,5 +358,5 @@ def test_a_member_is_not_mistaken_for_that_of_a_cluster_with_the_same_addresses(
             assert "app.db" not in done.stdout and "another cluster" in done.stderr, done
     with three("blog", addresses):
         assert REFUSAL in run("move", "shop2", "--address", new, "--yes").stderr
-        assert "no data is lost" not in output("recover", "shop2", "--address", new, "--dry-run")
+        assert REFUSAL in run("recover", "shop2", "--address", new, "--dry-run").stderr
         assert sorted(it["address"] for it in members("blog0")) == sorted(addresses)

@@ -234,9 +234,10 @@ impl Settings {
 
     /// Returns the CLUSTER argument. It prefers the data directory, which knows the present members.
     pub(crate) fn cluster(&self) -> Option<String> {
-        let known = self
-            .directory()
-            .filter(|dir| dqlitepy::directory_addresses(dir).is_ok());
+        // An unreadable directory is not skipped, because only its id tells this cluster from another at the same address.
+        let is_unused =
+            |dir: &String| dqlitepy::directory_cluster(dir).is_err_and(|it| it.kind() == dqlitepy::ErrorKind::Invalid);
+        let known = self.directory().filter(|dir| !is_unused(dir));
         known
             .or_else(|| self.get("cluster"))
             .or_else(|| self.get("address"))

@@ -6,6 +6,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use aliases::Target;
+use dqlitepy::ErrorKind;
 use dqlitepy_base::failure::{Failure, Result, file_failed};
 use dqlitepy_common::{aliases, marker as format};
 use format::{CONVERTED_AT, LONGEST, PREFIX, VERSION, WRITTEN_AT};
@@ -40,8 +41,13 @@ impl Marker {
     /// Prepares connections as `crate::prepare` does. A certificate in `options` takes precedence over the marker's.
     pub fn prepare(&self, options: &Connect) -> Result<String> {
         let addresses: Vec<&str> = ["address", "cluster"].iter().filter_map(|key| self.get(key)).collect();
-        // The directory does not exist before the first start, and may belong to another user.
-        let stored = self.file("dir").and_then(|dir| dqlitepy::directory_cluster(dir).ok());
+        let stored = match self.file("dir").map(dqlitepy::directory_cluster) {
+            // `Invalid` means that the node has never started.
+            Some(Err(error)) if error.kind() != ErrorKind::Invalid && self.get("cluster_id").is_none() => {
+                return Err(error.into());
+            }
+            stored => stored.and_then(|it| it.ok()),
+        };
         let addresses = list::with_addresses(&stored.unwrap_or_default(), &addresses);
         let mut options = options.clone();
         if options.cert.is_none() {

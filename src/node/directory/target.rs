@@ -1,5 +1,7 @@
 //! Turns a data directory into what a client needs to reach its cluster and no other: the members' addresses, and the ids.
 
+use std::fs::File;
+use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -7,7 +9,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use crate::client::{Expected, Identity, Membership, ask_unless_absent, introduce};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::limits;
 use crate::net::Address;
 use crate::node::directory::cluster_identity::ClusterIdentity;
@@ -21,15 +23,36 @@ const FRESH: Duration = Duration::from_millis(200);
 
 /// Returns a client's address list for a data directory, or for a file in the format of cluster.yaml.
 pub(crate) fn list(path: &Path) -> Result<String> {
-    let mut entries = addresses(path)?;
     // A link leads to the directory. A file of another name may list any cluster.
     let file = path
         .canonicalize()
         .ok()
         .filter(|it| it.ends_with("cluster.yaml") || it.ends_with(files::INFO));
     let dir = file.as_deref().and_then(Path::parent).unwrap_or(path);
+    check_id_is_readable(dir)?;
+    let mut entries = addresses(path)?;
     entries.extend(membership(dir).map(|it| it.to_string()));
     Ok(entries.join(","))
+}
+
+/// Fails if the directory may have an id that this process cannot learn. Its addresses alone could lead to any cluster.
+fn check_id_is_readable(dir: &Path) -> Result<()> {
+    let file = dir.join(files::CLUSTER_ID);
+    let (cause, remedy) = match (file.try_exists(), files::read_checked(dir, files::CLUSTER_ID)) {
+        (Err(error), _) if error.kind() != ErrorKind::PermissionDenied => return Ok(()),
+        (_, Ok(text)) if text.as_deref().is_none_or(|it| Identity::parse(it).is_some()) => return Ok(()),
+        // The directory's own node has the port then, and its status can report the file.
+        _ if files::check_unlocked(dir).is_err() => return Ok(()),
+        _ => match File::open(&file) {
+            Err(error) => (error.to_string(), "run this as the file's owner"),
+            Ok(_) => ("it is damaged".to_owned(), "start the node, or delete that file"),
+        },
+    };
+    Err(Error::internal(format!(
+        "cannot read the cluster's id from {}: {cause}. Another cluster may have its addresses. What to do: {remedy}. Or name the \
+         addresses instead, or a marker with cluster_id",
+        file.display()
+    )))
 }
 
 /// Returns None if the directory has no cluster id, like a new one or one of go-dqlite.

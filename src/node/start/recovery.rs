@@ -67,6 +67,13 @@ fn check_others(config: &Config, others: &[String], former: Option<&Entry>) -> R
         }
         let leader = &answer.leader;
         if ask(leader)?.is_some_and(|named| named.leader == *leader) {
+            // The lost members may have founded it, and its users would not notice a second cluster.
+            if is_stranger(&config.dir, leader, config.tls.as_deref()) {
+                return Err(Error::misuse(format!(
+                    "the node at the member's address {other} still has a leader, {leader}, which belongs to another cluster than \
+                     that of the data directory. What to do: check that you have named the right directory, and stop that node"
+                )));
+            }
             return Err(Error::misuse(format!(
                 "the cluster still has a leader, {leader}, which this node finds when it is started"
             )));
