@@ -30,13 +30,25 @@ def flipped(data: bytes, rng: Random) -> bytes:
     return data[:at] + bytes([data[at] ^ 1 << rng.randrange(8)]) + data[at + 1 :] if data else b"?"
 
 
+def keeping_addresses(harm: Callable[[bytes, Random], bytes]) -> Callable[[bytes, Random], bytes]:
+    """A node would dial a changed address, which may be a stranger's."""
+
+    def addresses(data: bytes) -> set[bytes]:
+        return set(re.findall(rb"Address:.*:\d+", data))
+
+    def harmed(data: bytes, rng: Random) -> bytes:
+        return next(it for it in (harm(data, rng) for _ in range(1000)) if addresses(it) <= addresses(data))
+
+    return harmed
+
+
 # Each returns the new content of a file, or None to delete it.
 KINDS: dict[str, Callable[[bytes, Random], bytes | None]] = {
-    "cut": lambda data, rng: data[: position(data, rng)],
+    "cut": keeping_addresses(lambda data, rng: data[: position(data, rng)]),
     "empty": lambda data, rng: b"",
     "zeroed": lambda data, rng: overwritten(data, rng, bytes),
-    "flipped": flipped,
-    "noise": lambda data, rng: overwritten(data, rng, rng.randbytes),
+    "flipped": keeping_addresses(flipped),
+    "noise": keeping_addresses(lambda data, rng: overwritten(data, rng, rng.randbytes)),
     "missing": lambda data, rng: None,
 }
 
