@@ -47,8 +47,10 @@ def client(trio, database):
     return client
 
 
+# A transaction with a name is not sent whole.
+@pytest.mark.parametrize(("begin", "most"), [("BEGIN", 2), ("BEGIN IMMEDIATE TRANSACTION named", 6)], ids=["whole", "steps"])
 @pytest.mark.needs("networks")
-def test_200_inserts_take_at_most_six_round_trips(tmp_path):
+def test_200_inserts_take_few_round_trips(tmp_path, begin, most):
     def count():
         follower = cluster.start("--sticky-leader").leader_first()[1]
         client, stored, trips = follower.client(), 0, {form: [] for form in FORMS}
@@ -57,11 +59,11 @@ def test_200_inserts_take_at_most_six_round_trips(tmp_path):
         # If an answer passes the rest of a request, the link counts one too many. So the best of three decides.
         for form in 3 * list(FORMS):
             with cluster.net.counting(follower.number) as counts:
-                stored = check_inserts(send_inserts(client, stored, form), stored)
+                stored = check_inserts(send_inserts(client, stored, form, begin=begin), stored)
             busiest = max((it for it in counts if it.startswith("data of ")), key=counts.get)
             trips[form].append(counts[busiest.replace("data", "exchanges")])
         print(trips)
-        assert all(min(it) <= 6 for it in trips.values()), trips
+        assert all(min(it) <= most for it in trips.values()), trips
         assert follower.metric("http_sql_forwarded_total") == 0
 
     if reason := why_no_slow_links():
@@ -87,6 +89,13 @@ def test_no_step_runs_after_a_failed_one(client, failing, code):
     assert error_codes(result)[:-1] == [None] * 61 + [code] + [None] * 41
     assert [bool(it) for it in result["step_results"][:-1]] == [True] * 61 + [False] * 42
     assert client.sql("SELECT count(*), total_changes(), last_insert_rowid() FROM t") == [(0, 60, 60)]
+
+
+@pytest.mark.parametrize(("size", "code"), [(10, None), (100_000, None), (13_000_000, "RESPONSE_TOO_LARGE")])
+def test_a_transaction_commits_only_if_its_results_fit(client, size, code):
+    result = client.ok(transaction(step(INSERT, 1), step("SELECT zeroblob(?)", size)), CLOSE)
+    assert error_codes(result) == [None, None, code, None, None]
+    assert client.sql(COUNT) == [(0 if code else 1,)]
 
 
 def test_version_2_keeps_the_rowid_of_the_writes_before_a_rollback(client):

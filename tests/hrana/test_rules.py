@@ -198,13 +198,14 @@ def test_a_transaction_survives_its_leader_unless_its_client_saw_other_results(m
     assert_lost_until_rollback(different, [home])
 
 
-def test_a_batch_repeats_its_lost_transaction(trio, members, database):
+@pytest.mark.parametrize("begin", ["BEGIN", "BEGIN TRANSACTION named"], ids=["whole", "steps"])
+def test_a_batch_repeats_its_lost_transaction(trio, members, database, begin):
     leader, home, _ = members
     before = home.metric("http_sql_repeated_transactions_total")
     with closing(trio.connect(database)) as holder:
         holder.execute("BEGIN IMMEDIATE")
         # A replay cannot save this transaction, because it would get another random number.
-        request = transaction("SELECT random()", "INSERT INTO t VALUES (1)", begin="BEGIN")
+        request = transaction("SELECT random()", "INSERT INTO t VALUES (1)", begin=begin)
         client = home.client(database).begin(execute("PRAGMA busy_timeout = 30000"), request)
         trio.wait_for_sessions(database, "waiting")
         leader.kill()
@@ -212,7 +213,8 @@ def test_a_batch_repeats_its_lost_transaction(trio, members, database):
     assert result["step_errors"] == [None] * 5
     assert [bool(it) for it in result["step_results"]] == [True] * 4 + [False]
     assert client.sql(SELECT) == [(1,)]
-    assert home.metric("http_sql_repeated_transactions_total") > before
+    # The library repeats a whole transaction by itself.
+    assert (home.metric("http_sql_repeated_transactions_total") > before) == (begin != "BEGIN")
 
 
 @pytest.mark.long

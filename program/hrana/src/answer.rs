@@ -25,6 +25,7 @@ pub(crate) struct Answer {
     json: Vec<u8>,
     room: Reservation,
     error_bytes: usize,
+    has_limits: bool,
 }
 
 impl Answer {
@@ -35,6 +36,7 @@ impl Answer {
             json,
             room,
             error_bytes: 0,
+            has_limits: true,
         }
     }
 
@@ -57,6 +59,15 @@ impl Answer {
         run(self)?;
         self.raw("}}");
         Ok(())
+    }
+
+    /// Writes the results of a committed transaction, which must not fail for lack of room. The caller bounds their size.
+    pub(crate) fn without_limits<T>(&mut self, write: impl FnOnce(&mut Self) -> T) -> T {
+        self.has_limits = false;
+        let written = write(self);
+        self.has_limits = true;
+        self.room.set(self.json.len());
+        written
     }
 
     /// Errors are never refused for lack of room. So after many messages, only their codes remain.
@@ -212,7 +223,10 @@ impl Answer {
     }
 
     /// Only columns and rows are refused, so that a full answer still reports the outcome of each later step.
-    fn make_room(&mut self, more: usize) -> Result<()> {
+    pub(crate) fn make_room(&mut self, more: usize) -> Result<()> {
+        if !self.has_limits {
+            return Ok(());
+        }
         if self.json.len() + more > MESSAGE_BYTES {
             let message = format!(
                 "the answer would exceed {} MiB; read fewer rows at once",

@@ -98,6 +98,36 @@ pub(super) fn is_rollback(sql: &str) -> bool {
     sql.len() < 1000 && words.next().is_some_and(|token| token.is("ROLLBACK")) && words.next().is_none()
 }
 
+/// Returns true for a BEGIN that allows writes.
+pub(super) fn is_begin(sql: &str) -> bool {
+    let modes = [
+        &["BEGIN"][..],
+        &["BEGIN", "DEFERRED"],
+        &["BEGIN", "IMMEDIATE"],
+        &["BEGIN", "EXCLUSIVE"],
+    ];
+    modes.iter().any(|words| is_control(sql, words))
+}
+
+pub(super) fn is_commit(sql: &str) -> bool {
+    is_control(sql, &["COMMIT"]) || is_control(sql, &["END"])
+}
+
+/// Returns true if `sql` has only these words, and perhaps TRANSACTION behind them.
+fn is_control(sql: &str, words: &[&str]) -> bool {
+    let mut tokens = Tokens::new(sql).peekable();
+    let has_words = words.iter().all(|word| tokens.next().is_some_and(|it| it.is(word)));
+    tokens.next_if(|it| it.is("TRANSACTION"));
+    has_words && tokens.all(|it| it.class == Class::Semicolon)
+}
+
+pub(super) fn is_about_rows(sql: &str) -> bool {
+    const VERBS: [&str; 7] = ["SELECT", "WITH", "VALUES", "INSERT", "REPLACE", "UPDATE", "DELETE"];
+    Tokens::new(sql)
+        .next()
+        .is_some_and(|token| VERBS.iter().any(|it| token.is(it)))
+}
+
 pub(super) fn may_end_transaction(sql: &str) -> bool {
     let mut is_first = true;
     Tokens::new(sql).any(|token| {

@@ -5,6 +5,7 @@ mod dialect;
 mod pool;
 mod run;
 mod texts;
+mod whole;
 
 pub(crate) use pool::Pool;
 pub(crate) use run::run;

@@ -10,7 +10,7 @@ use dqlitepy_hrana_requests::{Request, Sql, Statement, Step};
 
 use super::pool::Stream;
 use super::texts::Texts;
-use super::{arguments, dialect};
+use super::{arguments, dialect, whole};
 use crate::answer::{Answer, Outcome};
 use crate::fault::{Fault, Result};
 use crate::{limits, metrics};
@@ -104,6 +104,9 @@ impl Runner<'_> {
         let (mut before_begin, mut repeats) = (None, 0);
         let (mut ahead, mut has_failed) = (VecDeque::new(), false);
         answer.begin_batch();
+        if self.limit_time().is_ok() {
+            whole::run(self.session, self.texts, steps, &mut outcomes, answer)?;
+        }
         while let Some(step) = steps.get(outcomes.len()) {
             let (index, start) = (outcomes.len(), answer.position());
             let is_autocommit = ahead.is_empty() && !self.session.in_transaction();
