@@ -274,6 +274,7 @@ def test_a_lone_node_refuses_a_log_whose_end_is_lost_with_the_evidence(trial_of,
 def test_accepting_a_lost_manifest_keeps_the_whole_log(trial_of):
     trial = trial_of("packed")
     trial.damage({"manifest": "missing"})
+    assert "damaged part of the log" not in run("doctor", trial.dir).stdout
     assert not trial.check_lone()
     assert trial.check_lone()
 

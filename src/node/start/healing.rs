@@ -138,8 +138,8 @@ pub(crate) fn heal(config: &Config) -> Result<Option<String>> {
 fn refusal(damage: &Damage, auto_recovery: bool) -> Option<&'static str> {
     match (damage.salvage.is_lossy, damage.has_other_voters) {
         (true, false) => Some(
-            "No other voter can supply the data. Put the files back, or restore a backup with `dqlitepy restore` \
-             (docs/operating/faults.md)",
+            "No other voter can supply the data. Put the files back, or start with an empty directory and restore a backup \
+             with `dqlitepy restore` (docs/operating/faults.md)",
         ),
         _ if auto_recovery => None,
         (true, true) => Some("With auto-recovery the node sets them aside and gets the data from the other members"),

@@ -136,7 +136,7 @@ fn describe(found: &Directory) -> String {
 
     let packed = if found.packed_log { ", packed log" } else { "" };
     line("storage", format!("{} mode{packed}", found.storage));
-    let is_data = |name: &str| !matches!(name, "" | "./" | REFUSAL) && !TLS_FILES.contains(&name);
+    let is_data = |name: &str| !matches!(name, "" | "./" | "manifest" | REFUSAL) && !TLS_FILES.contains(&name);
     let caveat = if found.problems.iter().any(|it| it.severe && is_data(&it.file)) {
         "; entries after a damaged part of the log are unusable"
     } else {
