@@ -39,7 +39,7 @@ unsafe extern "C" {
         has_regexp: &bool,
     );
     fn glue_sqlite_dirty_pages(conn: *mut ffi::sqlite3, most: u32) -> u32;
-    fn glue_sqlite_keep_changes(stmt: Statement);
+    fn glue_sqlite_locks_only_own(stmt: Statement) -> bool;
     fn glue_sqlite_use_samples(conn: *mut ffi::sqlite3, uses: bool);
     fn glue_sqlite_recompile(stmt: Statement) -> bool;
 }
@@ -115,25 +115,23 @@ impl Sqlite {
         unsafe { glue_sqlite_use_samples(self.raw, uses) };
     }
 
-    /// Returns true if EXPLAIN shows that the statement takes write locks, and none on the main database.
-    fn writes_only_own(&self, sql: &CStr) -> bool {
-        // SAFETY: the format takes one text. The new text and the statement are freed here, after their last use.
+    /// Returns true if the statement takes write locks, and none on the main database. It is compiled again, because the schema may
+    /// have changed. If that takes too long for the event loop, its present program decides.
+    ///
+    /// # Safety
+    /// `stmt` is a statement of this connection.
+    unsafe fn writes_only_own(&self, stmt: Statement) -> bool {
+        // SAFETY: the format takes one text. The new text and the new statement are freed here, after their last use.
         unsafe {
-            let explain = ffi::sqlite3_mprintf(c"EXPLAIN %s".as_ptr(), sql.as_ptr());
-            let listing = self.prepare(c_str(explain));
+            let explain = ffi::sqlite3_mprintf(c"EXPLAIN %s".as_ptr(), text_of(stmt).as_ptr());
+            let fresh = self.prepare(c_str(explain));
             ffi::sqlite3_free(explain.cast());
-            if listing.is_null() {
-                return false;
+            if fresh.is_null() {
+                return ffi::sqlite3_errcode(self.raw) == ffi::SQLITE_INTERRUPT && glue_sqlite_locks_only_own(stmt);
             }
-            glue_sqlite_keep_changes(listing);
-            let (mut writes, mut writes_main) = (false, false);
-            while ffi::sqlite3_step(listing) == ffi::SQLITE_ROW {
-                let opcode = c_str(ffi::sqlite3_column_text(listing, 1).cast());
-                let locks = opcode == c"Transaction" && ffi::sqlite3_column_int(listing, 3) != 0;
-                writes |= locks;
-                writes_main |= locks && ffi::sqlite3_column_int(listing, 2) == 0;
-            }
-            ffi::sqlite3_finalize(listing) == ffi::SQLITE_OK && writes && !writes_main
+            let is_own = glue_sqlite_locks_only_own(fresh);
+            ffi::sqlite3_finalize(fresh);
+            is_own
         }
     }
 }
@@ -403,9 +401,11 @@ unsafe extern "C" fn glue_statements_writes_only_own(state: &Statements, stmt: S
         // SAFETY: the glue passes a statement of this connection.
         let sql = unsafe { text_of(stmt) };
         // Many PRAGMAs take effect when they are compiled.
-        sql.count_bytes() <= LONGEST_EXAMINED
-            && !text::begins_with(sql.to_bytes(), b"PRAGMA")
-            && state.conn.writes_only_own(sql)
+        if sql.count_bytes() > LONGEST_EXAMINED || text::begins_with(sql.to_bytes(), b"PRAGMA") {
+            return false;
+        }
+        // SAFETY: as above.
+        unsafe { state.conn.writes_only_own(stmt) }
     })
 }
 

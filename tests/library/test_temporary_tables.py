@@ -37,6 +37,17 @@ def test_a_transaction_on_temporary_tables_blocks_nobody(pair):
     assert other.execute("SELECT count(*), sum(a) FROM t").fetchall() == [(len(WRITES) + 2, 5)]
 
 
+def test_a_long_compilation_takes_no_write_lock(pair):
+    one, other = pair
+    one.execute(f"CREATE VIEW large AS SELECT 1 AS a WHERE a IN {tuple(range(20_000))}")
+    other.execute("BEGIN IMMEDIATE")
+    one.execute("CREATE TEMP TABLE own AS SELECT a FROM large")
+    one.execute("INSERT INTO own SELECT a FROM large")
+    with pytest.raises(db.OperationalError, match="locked"):
+        one.execute("INSERT INTO t SELECT a FROM large")
+    assert one.execute("SELECT a FROM own").fetchall() == [(1,), (1,)]
+
+
 @pytest.mark.parametrize("statements", [WRITES, ["BEGIN", *WRITES, "COMMIT"]])
 def test_temporary_tables_wait_for_nobody(pair, statements):
     one, other = pair
