@@ -18,7 +18,7 @@ from libdqlitepy._turns import membership
 other, pool, run = shared_connections.other, shared_connections.pool, shared_connections.run  # fixtures
 
 UPLOADS = """
-import libdqlitepy.aio
+import asyncio, contextlib, libdqlitepy.aio
 shared = []
 
 async def app(scope, receive, send):
@@ -27,7 +27,9 @@ async def app(scope, receive, send):
     try:
         async with shared[0].transaction() as tx:
             while (await receive())["more_body"]:
-                pass
+                await tx.execute("SELECT 1")  # meanwhile uvicorn's buffer fills, and it pauses reading
+            with contextlib.suppress(asyncio.TimeoutError):
+                await asyncio.wait_for(receive(), 0.001)  # looks for a disconnect, and resumes reading in this context
             await tx.execute("INSERT INTO t VALUES (?)", [scope["path"][1:] or None])
         answer = "stored"
     except libdqlitepy.Error as error:

@@ -80,7 +80,7 @@ class World:
     def open_extension(self):
         address, self.extension = self.addresses[0], self.origin.fork()
         uri = f"file:db.sqlite?vfs=dqlitepy&address={address}&dir={self.work / address}&cluster={','.join(self.addresses)}"
-        self.extension(f"db.register_vfs(); c = sqlite3.connect({uri!r}, 30, uri=True, isolation_level=None); read()")
+        self.extension(f"db.register_vfs(); c = sqlite3.connect({uri!r}, timeout=30, uri=True, isolation_level=None); read()")
 
     def runners(self):
         """Returns the process that runs each node, or None during a takeover."""

@@ -89,3 +89,15 @@ def test_no_connection_answers_while_a_commit_is_undecided(steady):
             db._library.lib.dqlitepy_session_set_timeout(session, 0)
         other.rollback()
         assert other.scalar(COUNT, {"a": 1}) == 1
+
+
+def test_no_spare_answers_while_a_commit_is_undecided(steady):
+    with closing(db.connect(addresses=steady.addresses)) as shared:
+        shared.executescript("CREATE TABLE t (a); BEGIN; INSERT INTO t VALUES (1)")
+        with without_majority(steady):
+            db._library.lib.dqlitepy_session_set_timeout(shared._session, 1000)
+            with pytest.raises(db.OutcomeUnknownError):
+                shared.commit()
+            shared.rollback()
+            with pytest.raises(db.OperationalError, match="previous write"), shared.transaction(read_only=True) as tx:
+                tx.execute("SELECT * FROM t")

@@ -51,10 +51,23 @@ class ReplicatedConnection(sqlite3.Connection):
             raise sqlite3.OperationalError(f"unable to open database file: {cause}")
         raise ImproperlyConfigured(f"{database} is a local file and no marker: replicate it with `dqlitepy convert`")
 
+    def execute(self, sql: str, parameters: Any = (), /) -> sqlite3.Cursor:
+        """Django runs its first statements here, before its wrapper of errors knows the connection."""
+        try:
+            return super().execute(sql, parameters)
+        except sqlite3.OperationalError as error:
+            _add_cause(error, self)
+            raise
+
+
+def _add_cause(error: sqlite3.OperationalError, connection: sqlite3.Connection) -> None:
+    if str(error) in _VAGUE_ERRORS and (cause := _cause(connection)):
+        error.args = (f"{error}: {cause}",)
+
 
 def _cause(connection: sqlite3.Connection) -> str:
     with suppress(sqlite3.Error):
-        for (text,) in connection.execute("PRAGMA dqlitepy_error").fetchall():
+        for (text,) in connection.cursor().execute("PRAGMA dqlitepy_error").fetchall():
             return str(text)
     return ""
 
@@ -67,9 +80,8 @@ class _ErrorsWithCause(DatabaseErrorWrapper):
             if any(grant.has_ended for grant in self.wrapper.fenced_by):
                 cause += f". If this work has nothing to do with the lease, {OUTSIDE_THE_BLOCK}"
             raise LeaseLostError(cause) from error
-        is_vague = isinstance(error, sqlite3.OperationalError) and str(error) in _VAGUE_ERRORS
-        if error and is_vague and connection and (cause := _cause(connection)):
-            error.args = (f"{error}: {cause}",)
+        if isinstance(error, sqlite3.OperationalError) and connection:
+            _add_cause(error, connection)
         super().__exit__(kind, error, trace)
 
 
