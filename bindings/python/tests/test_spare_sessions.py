@@ -188,3 +188,19 @@ def test_ctrl_c_leaves_no_snapshot_behind(connection, stride):
         assert not connection._spares._snapshots, counted[number - 1 : number]
         if len(counted) < number:
             break
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "SELECT a AS data_version FROM t",
+        "SELECT a FROM t WHERE a <> 'changes()' -- last_insert_rowid()",
+        "WITH changes(a) AS (SELECT a FROM t) SELECT a FROM changes",
+        "SELECT a AS exchanges, (a) FROM t",
+    ],
+)
+def test_the_name_of_a_counter_does_not_take_a_query_out_of_its_snapshot(connection, other, sql):
+    with connection.transaction(read_only=True) as tx:
+        assert stored(tx) == []
+        other.execute(INSERT, [1])
+        assert tx.execute(sql).fetchall() == []
