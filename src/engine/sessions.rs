@@ -128,9 +128,9 @@ extern "C" fn glue_monitor_count_statement(node: Node, times: &Times, writes: bo
     with(node, |monitor| monitor.count_statement(times, writes))
 }
 
-/// Notes a statement that has succeeded inside a transaction.
+/// Notes a statement that has succeeded inside a transaction. True: it has to fail, so that its client gives the write lock up.
 #[unsafe(no_mangle)]
-unsafe extern "C" fn glue_monitor_note_success(times: &mut Times, writes: bool, sql: *const c_char) {
+unsafe extern "C" fn glue_monitor_note_success(times: &mut Times, writes: bool, sql: *const c_char) -> bool {
     // SAFETY: the glue passes NULL or a C string.
     let text = || {
         if sql.is_null() {
@@ -139,7 +139,7 @@ unsafe extern "C" fn glue_monitor_note_success(times: &mut Times, writes: bool, 
             unsafe { CStr::from_ptr(sql) }
         }
     };
-    caught(|| times.note_success(writes, || text().to_bytes()));
+    caught(|| times.note_success(writes, || text().to_bytes())).unwrap_or(false)
 }
 
 #[unsafe(no_mangle)]

@@ -17,6 +17,10 @@ const FETCH: u8 = 211;
 /// With this statement a driver says that it has begun the transaction only for a write that has failed. Any leader can run it.
 const DECLARES_EMPTY: &[u8] = b"SELECT 'dqlitepy: empty transaction'";
 
+/// How long an empty transaction may be idle while it blocks others. A program that has caught the error of its first write may
+/// still read and update under the lock, but one that has raised it never ends the transaction.
+pub(super) const EMPTY_IDLE: Duration = Duration::from_secs(2);
+
 /// The timestamps of a session's events, in nanoseconds of the monotonic clock. 0 means that the event has not happened.
 #[repr(C)]
 #[derive(Clone, Copy, Debug, Default)]
@@ -35,6 +39,8 @@ pub(crate) struct Times {
     pub(super) lock: u64,
     /// The time at which the session's write lock began to block other sessions. Reset to 0 when a warning about it is logged.
     pub(super) blocking: u64,
+    /// The sum of the pauses between statements during which that lock has blocked others.
+    pub(super) paused: u64,
     /// The earliest time for the next warning that the session's write lock blocks other sessions.
     pub(super) quiet_until: u64,
     /// The time of the first probe after which neither the session nor the member on its host has sent anything.
@@ -46,9 +52,14 @@ pub(crate) struct Times {
 }
 
 impl Times {
-    /// Notes a statement that has succeeded inside a transaction.
-    pub(crate) fn note_success<'a>(&mut self, writes: bool, sql: impl FnOnce() -> &'a [u8]) {
-        self.is_empty = !writes && (self.is_empty || sql() == DECLARES_EMPTY);
+    /// Notes a statement that has succeeded inside a transaction. Returns true if it is a declaration that has to be refused.
+    ///
+    /// A server's later requests may keep the session from ever being idle for long. A disconnection could hit any of them, so
+    /// the driver repeats its declaration, and rolls back when that fails.
+    pub(crate) fn note_success<'a>(&mut self, writes: bool, sql: impl FnOnce() -> &'a [u8]) -> bool {
+        let declares = !writes && sql() == DECLARES_EMPTY;
+        self.is_empty = declares || (self.is_empty && !writes);
+        declares && Duration::from_nanos(self.paused) >= EMPTY_IDLE
     }
 
     /// Returns the duration of the latest statement, in nanoseconds. The statement must have ended.

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::facts::{Facts, Texts, Times};
+use super::facts::{EMPTY_IDLE, Facts, Texts, Times};
 use super::literals::without_literals;
 use crate::fork;
 use crate::log;
@@ -22,10 +22,6 @@ const LOG_AGAIN: Duration = Duration::from_secs(60);
 /// How long the host of a lock's holder may leave probes unanswered. They begin up to two checks after it has frozen, and the lock
 /// should be free before writers give up, which is after 5 s as a rule.
 const FROZEN: Duration = Duration::from_secs(2);
-
-/// How long an empty transaction may be idle while it blocks others. A program that has caught the error of its first write may
-/// still read and update under the lock, but one that has raised it never ends the transaction.
-const EMPTY_IDLE: Duration = Duration::from_secs(2);
 
 /// The shortest and the longest interval between two checks of the sessions.
 const TICKS: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));

@@ -15,6 +15,7 @@ from __future__ import annotations
 import asyncio
 import os
 import sys
+import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Any, TypeVar, cast
@@ -167,6 +168,8 @@ class _Execution(Coroutine[Any, Any, "Cursor"]):
 
     def __init__(self, coroutine: Coroutine[Any, Any, Cursor]) -> None:
         self._coroutine = coroutine
+        task = (loop := asyncio._get_running_loop()) and asyncio.current_task(loop)
+        self._made_by = weakref.ref(task) if task else None  # for `callers.task_or_thread`
 
     def send(self, value: Any) -> Any:
         return self._coroutine.send(value)

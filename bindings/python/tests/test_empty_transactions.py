@@ -1,6 +1,7 @@
 """A failed statement outside blocks leaves the write lock behind. Others get it, and its holder is never deceived."""
 
 import asyncio
+import itertools
 from contextlib import closing, nullcontext
 
 import pytest
@@ -91,6 +92,15 @@ def test_a_program_that_has_lost_its_lock_gets_one_error(connection, other, pool
     assert stored(other) == ([7] if reads == "never" else [5, 7])
 
 
+def test_a_commit_learns_that_its_queries_were_rolled_back(connection, pool, monkeypatch):
+    set_grace(monkeypatch, 0)
+    fail(connection)
+    stored(connection)
+    pool.submit(write, connection.transaction(), 1).result()
+    with pytest.raises(db.TransactionLostError, match="failed statement"):
+        connection.commit()
+
+
 @pytest.mark.parametrize(("column", "verb"), [("", "INSERT OR FAIL"), ("ON CONFLICT FAIL", "INSERT")])
 def test_rows_that_a_failure_has_kept_are_not_lost_silently(connection, other, pool, column, verb):
     other.execute(f"CREATE TABLE u (a NOT NULL {column})")
@@ -116,12 +126,70 @@ def test_the_leader_ends_it_for_another_connection(node, database, other, pool, 
     assert stored(other) == ([1, 2, 4] if has_read else [1, 2, 3, 4])
 
 
-def test_later_reads_of_its_thread_do_not_keep_it_for_ever(node, database, other, pool, monkeypatch):
-    monkeypatch.setattr(empty, "_FORGOTTEN_AFTER_S", 0)
-    with closing(db.connect(node, database, replay=True)) as busy, closing(db.connect(node, database)) as writer:
+@pytest.mark.parametrize("trickle", ["reads", "temporary", "execute", pytest.param("executemany", marks=pytest.mark.long)])
+def test_later_requests_do_not_keep_it_for_ever(node, database, other, pool, trickle):
+    def request():
+        if trickle in FAILURES:
+            fail(busy, trickle)
+            pool.submit(fail, busy, trickle).result()
+        else:
+            stored(busy)
+        return writing.done()
+
+    with (
+        closing(db.connect(node, database, replay=True)) as busy,
+        closing(db.connect(node, database, busy_timeout=9)) as writer,
+    ):
+        if trickle == "temporary":
+            busy.execute("CREATE TEMP TABLE own (a)")
         fail(busy)
         writing = pool.submit(write, writer, 1)
-        wait_until(lambda: stored(busy) or writing.done())
-        with pytest.raises(db.TransactionLostError):
+        wait_until(request, 30)
+        assert (writing.result(), stored(other)) == (None, [1])
+        with nullcontext() if trickle in FAILURES else pytest.raises(db.TransactionLostError):
             busy.execute(UPDATE, [9])
-    assert (writing.result(), stored(other)) == (None, [1])
+        assert trickle != "temporary" or busy.execute("SELECT * FROM own").fetchall() == []
+
+
+@pytest.mark.parametrize("helper", ["coroutine", "each statement"])
+@pytest.mark.parametrize("steps_of_others", list(itertools.product([False, True], repeat=2)))
+def test_no_update_is_lost_if_the_failure_was_in_another_task(other, run, monkeypatch, helper, steps_of_others):
+    """Another request raises the counter before the read, after it, both times or never."""
+
+    async def work(shared):
+        async def insert():
+            await shared.execute(INSERT, [None])
+
+        async def interfere(step):
+            if steps_of_others[step]:
+                await asyncio.create_task(shared.run_transaction(lambda it: it.execute("UPDATE t SET a = a + 1")))
+
+        def execute(*call):
+            return shared.execute(*call) if helper == "coroutine" else asyncio.create_task(shared.execute(*call))
+
+        failing = asyncio.create_task(insert()) if helper == "coroutine" else execute(INSERT, [None])
+        try:
+            await failing
+        except db.IntegrityError:
+            await interfere(0)
+            (count,) = await (await execute("SELECT a FROM t")).fetchone()
+        await interfere(1)
+        with pytest.raises(db.TransactionLostError) if any(steps_of_others) else nullcontext():
+            await execute(UPDATE, [count + 1])
+        await shared.commit()
+
+    set_grace(monkeypatch, 0)
+    other.execute(INSERT, [0])
+    run(work)
+    assert stored(other) == [sum(steps_of_others) or 1]
+
+
+def test_a_thread_that_handles_the_error_of_another_is_told(connection, other, pool, monkeypatch):
+    set_grace(monkeypatch, 0)
+    try:
+        pool.submit(connection.execute, INSERT, [None]).result()
+    except db.IntegrityError:
+        assert stored(connection) == []
+    pool.submit(write, connection.transaction(), 1).result()
+    with pytest.raises(db.TransactionLostError):
+        connection.execute(UPDATE, [9])

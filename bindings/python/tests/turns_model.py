@@ -42,7 +42,7 @@ class Request:
         """Receives the rows of each."""
         if self.form == "read_only":
             [(count,)] = yield "SELECT n FROM counter", []
-            assert (yield "SELECT count(*) FROM part", []) == [(2 * count,)]
+            assert (yield "SELECT count(*) AS data_version FROM part", []) == [(2 * count,)]
             return
         if self.fault == "at once":
             yield FAILING[self.fault], []
@@ -132,7 +132,9 @@ class Request:
             return "failed"
         if isinstance(error, asyncio.TimeoutError) and self.fault == "cancelled":
             return "cancelled"
-        return "lost" if isinstance(error, libdqlitepy.TransactionLostError) else repr(error)
+        if isinstance(error, libdqlitepy.TransactionLostError):
+            return "lost read" if self.form == "read_only" else "lost"
+        return repr(error)
 
 
 def _unfinished(db):
@@ -145,14 +147,15 @@ def _next(statements, rows):
         return statements.send(rows)
 
 
-def check(db, told, elections):
-    """`told` has the outcome of each request. An election may cost the transaction that is open, and nothing else may."""
-    allowed = {"stored": {2}, "read": {0}, "failed": {0}, "lost": {0}, "cancelled": {0, 2}}
+def check(db, told, elections, clients=8):
+    """`told` has the outcome of each request. An election may cost the transactions that are open, and nothing else may."""
+    allowed = {"stored": {2}, "read": {0}, "failed": {0}, "lost": {0}, "lost read": {0}, "cancelled": {0, 2}}
     parts, outcomes = Counter(number for (number,) in db.execute("SELECT request FROM part")), Counter(told.values())
     wrong = {number: (it, parts[number]) for number, it in told.items() if parts[number] not in allowed.get(it, ())}
     assert not wrong, wrong
     assert db.execute("SELECT n FROM counter").fetchall() == [(len(parts),)]
     assert outcomes["lost"] <= elections, outcomes
+    assert outcomes["lost read"] <= elections * clients, outcomes  # each has a session of its own
     assert min(outcomes["stored"], outcomes["failed"]) > 0, outcomes
 
 

@@ -16,6 +16,7 @@ from libdqlitepy._driver.whole import C, Statements, Whole
 from libdqlitepy._sql.inquiries import schema_says_fail
 from libdqlitepy._sql.statement import Statement
 from libdqlitepy._turns import callers, levels, messages
+from libdqlitepy._turns.empty import ANNOUNCEMENT
 from libdqlitepy._turns.repeat import Repeats, refuse_open_transaction
 from libdqlitepy._turns.rules import END, PROBE, Verdict
 from libdqlitepy._turns.scopes import Call, Level, Scope
@@ -238,18 +239,21 @@ class Transactions(Session):
     @procedure
     def _note_failure(self, statement: Statement, error: BaseException) -> Steps[None]:
         empty, self._turns.wants_lock = self._turns.empty, False
-        if isinstance(error, errors.Error) and error.code and self._turns.note_refusal(statement, self._session):
-            yield from self._announce_empty()
+        if isinstance(error, errors.Error) and error.code:
+            is_empty = self._turns.note_refusal(statement, error, self._session)
+            if is_empty and error.code not in (errors.NOLEADER, errors.TIMEOUT):  # the call must not wait a second time
+                yield from self._announce_empty()
         empty.attempt = empty.needs_row = None
 
     @procedure
     def _announce_empty(self) -> Steps[bool]:
-        """Returns False if the transaction is lost."""
+        """Returns False if the transaction is lost, or has blocked others for too long."""
         try:
             guard = yield from self._wait(self._ready(self._open(), True))
             if self._turns.empty.is_open:
-                yield from self._wait(self._try_sql(guard, self._turns.empty.announcement()))
+                yield from self._wait(self._try_sql(guard, ANNOUNCEMENT))
         except errors.Error:
+            self._turns.empty.announced_at = 0.0
             return False
         self._turns.empty.announced_at = _turns.monotonic()
         return True

@@ -26,7 +26,11 @@ def task() -> Caller | None:
 
 
 def task_or_thread() -> Caller:
-    return weakref.ref(running_task() or threading.current_thread())
+    """A task that is only one `execute`, as those of `gather` and `wait_for` are, counts as the task that has made the call."""
+    if not (running := running_task()):
+        return weakref.ref(threading.current_thread())
+    maker = getattr(running.get_coro(), "_made_by", None)
+    return weakref.ref((maker and maker()) or running)
 
 
 def forget_ended(records: dict[Caller, Any]) -> None:

@@ -7,15 +7,17 @@ next change is refused if it may depend on the lock.
 
 from __future__ import annotations
 
+import sys
+import weakref
+
 from libdqlitepy import _turns, errors
 from libdqlitepy._sql.statement import Statement, says_fail
 from libdqlitepy._turns import callers, messages
 from libdqlitepy._turns.scopes import Call
 
-# Lets the leader end the transaction once it has been idle for 2 s while another writer waits.
-_ANNOUNCEMENT = "SELECT 'dqlitepy: empty transaction'"
-# A server's thread reads for its later requests too, and would keep the session from ever being idle.
-_FORGOTTEN_AFTER_S = 10.0
+# Lets the leader end the transaction once it has been idle for 2 s while another writer waits. It fails once shorter pauses
+# add up to that, as between a server's later requests.
+ANNOUNCEMENT = "SELECT 'dqlitepy: empty transaction'"
 _SURELY_ALIVE_S = 1.0
 # From the latest failure. A read is a sign that the program continues.
 _GRACE_S, _GRACE_AFTER_READ_S = 0.2, 0.8
@@ -27,13 +29,12 @@ class _Member:
 
     def __init__(self, sql: str) -> None:
         self.sql = sql
+        self.errors: weakref.WeakSet[BaseException] = weakref.WeakSet()
 
 
 class EmptyTransaction:
     def __init__(self) -> None:
         self.is_open = False
-        self.is_forgotten = False
-        """Whether even the members read on spare sessions. They still have the lock until another writer wants it."""
         self.members: dict[callers.Caller, _Member] = {}
         """With those of earlier transactions that have yet to learn of their loss."""
         self.says_fail = False
@@ -44,12 +45,20 @@ class EmptyTransaction:
         """The running UPDATE, if its caller has concluded from a failure that the row exists."""
         self._failed_at = self._grace = self.announced_at = 0.0
 
-    def note_failure(self, statement: Statement) -> None:
+    def note_failure(self, statement: Statement, error: errors.Error) -> None:
         callers.forget_ended(self.members)
-        self.members.setdefault(callers.task_or_thread(), _Member(statement.sql))
+        self.members.setdefault(callers.task_or_thread(), _Member(statement.sql)).errors.add(error)
         self.says_fail |= says_fail(statement.sql)
         self._failed_at, self._grace = _turns.monotonic(), _GRACE_S
         self.is_open = self.attempt is statement  # unless a nested call has come between
+
+    def admit_handler(self, call: Call) -> None:
+        """Whoever handles a member's error continues its work, as after `asyncio.wait_for` or `Future.result`."""
+        if isinstance(error := sys.exc_info()[1], errors.Error):
+            for member in self.members.copy().values():
+                if error in member.errors:
+                    member.errors.discard(error)
+                    self.members.setdefault(call.caller, _Member(member.sql)).has_lock &= member.has_lock
 
     def note_read(self, call: Call) -> None:
         if self.is_in_use(call):
@@ -61,6 +70,11 @@ class EmptyTransaction:
     def note_fresh_start(self) -> None:
         """The caller no longer relies on a lock that it has lost."""
         self._take_loss()
+
+    def note_commit(self) -> None:
+        """A query may have written too, through the function of an extension."""
+        if (member := self._take_loss()) and member.has_read_under_lock:
+            raise lock_lost()
 
     def _take_loss(self) -> _Member | None:
         member = self.members.get(caller := callers.task_or_thread())
@@ -83,12 +97,7 @@ class EmptyTransaction:
         """Whether another member may be about to continue. Endless failures must not keep the call waiting."""
         end = min(self._failed_at + self._grace, call.since + min(_GRACE_AFTER_READ_S, call.timeout / 2))
         others = [caller for caller, it in self.members.copy().items() if it.has_lock and caller != call.caller]
-        return _turns.monotonic() < end and bool(others or call.purpose == "read")
-
-    def announcement(self) -> str:
-        self.is_forgotten = _turns.monotonic() > self._failed_at + _FORGOTTEN_AFTER_S
-        # A replay cannot check the reads on spares, so it must fail.
-        return f"SELECT random(); {_ANNOUNCEMENT}" if self.is_forgotten else _ANNOUNCEMENT
+        return bool(self.announced_at) and _turns.monotonic() < end and bool(others or call.purpose == "read")
 
     def may_have_expired(self) -> bool:
         return _turns.monotonic() > self.announced_at + _SURELY_ALIVE_S

@@ -47,8 +47,10 @@ class Turns(Ownership):
             while (live := scope.live()).snapshot and not live.is_lost:
                 scope = live.parent or self.outside
         call = Call(scope, self.scopes.origin(), named, purpose, timeout=timeout, since=since)
-        if self.empty.members and purpose == "read" and not scope.snapshot:
-            self.empty.note_read(call)
+        if self.empty.members and purpose in ("read", "change"):
+            self.empty.admit_handler(call)
+            if purpose == "read" and not scope.snapshot:
+                self.empty.note_read(call)
         return call
 
     def may_use_spare(self, call: Call, *, in_transaction: bool) -> bool:
@@ -67,7 +69,7 @@ class Turns(Ownership):
         if verdict is WAIT:
             self._enqueue(call, scope, in_transaction)
             return WAIT
-        if self.empty.members and call.purpose in ("begin", "commit"):
+        if self.empty.members and call.purpose == "begin":
             self.empty.note_fresh_start()
         if call.purpose == "rollback":
             if scope.snapshot:

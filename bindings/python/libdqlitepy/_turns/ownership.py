@@ -93,13 +93,13 @@ class Ownership:
             if scope is not self.outside:
                 self.claim(scope)
 
-    def note_refusal(self, statement: Statement, session: int) -> bool:
+    def note_refusal(self, statement: Statement, error: errors.Error, session: int) -> bool:
         """Follows a change that the library has refused. Returns whether that has left an empty transaction."""
         if self._joining is statement and self.running is self.outside:
             self.writers.discard(self.outside)
         if self.owner or self.empty.attempt is not statement or _steps.in_transaction(session) != 1:
             return False
-        self.empty.note_failure(statement)
+        self.empty.note_failure(statement, error)
         return True
 
     def check_commit(self) -> None:
@@ -107,6 +107,8 @@ class Ownership:
             raise scope.loss()
         if isinstance(scope, Level) and not scope.is_left:
             raise errors.ProgrammingError(messages.ENDS_ITSELF)
+        if self.empty.members:
+            self.empty.note_commit()
 
     def note_rollback(self) -> None:
         if self.owner:

@@ -86,7 +86,7 @@ def _situation(turns: Ownership, owner: Scope | None, call: Call, in_transaction
         return "own" if blocks.has_written_last(turns, call) else "implicit"
     if turns.empty.is_in_use(call):
         return "implicit"
-    return "own empty" if turns.empty.has_member(call) and not turns.empty.is_forgotten else "empty"
+    return "own empty" if turns.empty.has_member(call) else "empty"
 
 
 def _situation_of_block(turns: Ownership, owner: Scope, call: Call) -> str:

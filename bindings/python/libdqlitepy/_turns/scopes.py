@@ -101,7 +101,7 @@ class Call:
         self.origin = origin
         """The scope in which its work was started, and which may have been left since."""
         self.task, self.thread, self.since = callers.task(), threading.get_ident(), since
-        self.caller = self.task or callers.task_or_thread()
+        self.caller = callers.task_or_thread()
         self.wake: Callable[[], object] | None = None
         """Ends its pause. A call inside another call has none, because it cannot wait."""
         self.pause = 0.0
