@@ -1,6 +1,6 @@
 """Infers which work belongs to the block of `connection.lease`, `lease(engine)` or Django's `lease`, also after its end.
 
-Only these released forms need the inference, which can err (docs/reference/known-faults.md). `hold_lease` does without it.
+Only these released forms need the inference, which can err (docs/using/leases.md). `hold_lease` does without it.
 
 A context variable lists the grants under which the running code began. Tasks inherit it. The end of a block removes its grant
 only from the block's own context, so the block's tasks keep the grant, and the code after the block does not. A thread may
