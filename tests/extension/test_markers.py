@@ -73,6 +73,7 @@ def test_a_marker_works_as_editors_save_it(path, node, save):
         (":1\n", ":1\t# the first host\n", "a comment"),
         ("dqlitepy", "---\ndqlitepy", "line 1"),
         ("dir =", "dir:", "line 5"),
+        ("# a comment", "pipelined_commits = yes", "a setting of sessions"),
         pytest.param("# a comment", "# a comment\n" * 2000, "16 KiB", id="long"),
     ],
 )

@@ -43,6 +43,14 @@ def test_the_program_gets_a_certificate_and_no_secret(tmp_path):
     assert "--slow-statement-ms" in done.stderr and "SELECT" in done.stderr
 
 
+def test_only_the_program_gets_the_variable_for_pipelined_commits(tmp_path):
+    (tmp_path / "folder").mkdir()
+    command = (PROGRAM, "run", "--databases=folder", "--dir=node", "--address=127.0.0.2:9001", "--", "env")
+    # Any session that read this value would refuse it.
+    done = in_own_network(*command, cwd=tmp_path, DQLITEPY_PIPELINED_COMMITS="perhaps")
+    assert re.findall(r"^\w*PIPELINED.*", done.stdout, re.M) == ["DQLITEPY_PIPELINED_COMMITS=perhaps"]
+
+
 def test_the_unit_restarts_until_the_backups_disk_is_there(host, tmp_path):
     for unit in ("program/cli/src/setup/unit.rs", "program/cli/dqlitepy.service"):
         assert re.search(r"StartLimitIntervalSec=0\n.*RestartSec=", (ROOT / unit).read_text(), re.S)

@@ -1,0 +1,314 @@
+"""Whole and pipelined transactions run behind pending commits, and reveal nothing that may be lost (docs/internals/commit.md)."""
+
+import itertools
+import os
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import ExitStack, closing, contextmanager
+from ctypes import byref, c_int64, c_uint64
+
+import libdqlitepy
+import pytest
+import support
+from libdqlitepy import errors
+from libdqlitepy._library import Handle, check, lib
+from support import wire
+from support.harness import Cluster
+from support.storage import HELD_LOG, faulty_disk, stored
+from support.waiting import wait_until
+
+from .replaying import metric, proxied_node
+
+ERROR, READ_ONLY, TOO_BIG, CONSTRAINT = 1001, 1008, 1018, 1019
+SCHEMA = "CREATE TABLE t(x UNIQUE)"
+# A statement that does not wait for the held disk is answered much sooner.
+MOMENT = 0.15
+LARGE = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 9) SELECT i, zeroblob(30000) FROM n"
+names = (f"db{number}" for number in itertools.count())
+
+
+def insert(value):
+    return f"INSERT INTO t VALUES ({value})"
+
+
+def result_of(rows):
+    values, value, rowid, count = [], c_int64(), c_int64(), c_int64()
+    while lib.dqlitepy_rows_step(rows) == errors.ROW:
+        check(lib.dqlitepy_rows_column_int64(rows, 0, byref(value)))
+        values.append(value.value)
+    check(lib.dqlitepy_rows_changes(rows, byref(rowid), byref(count), None))
+    check(lib.dqlitepy_rows_close(rows))
+    return values, rowid.value, count.value
+
+
+def whole(db, *texts):
+    """Returns each statement's first column, rowid and count, or else the error's code and position."""
+    session, failed = Handle(db._open()), c_int64()
+    statements, rows = (Handle * len(texts))(), (Handle * len(texts))()
+    for at, text in enumerate(texts):
+        check(lib.dqlitepy_session_prepare_unchecked(session, text.encode(), c_int64(-1), byref(statement := Handle())))
+        statements[at] = statement
+    code = lib.dqlitepy_session_run_whole(session, statements, c_uint64(len(texts)), rows, byref(failed))
+    for statement in statements:
+        check(lib.dqlitepy_statement_finalize(Handle(statement)))
+    return (code, failed.value) if code else [result_of(Handle(it)) for it in rows]
+
+
+def values(db):
+    return [x for (x,) in db.execute("SELECT x FROM t ORDER BY rowid")]
+
+
+class Scene:
+    """A new database on a cluster whose disks can be held."""
+
+    def __init__(self, cluster, stack):
+        self.cluster, self.stack, self.name = cluster, stack, next(names)
+        self.client = stack.enter_context(closing(libdqlitepy.Client(cluster.addresses)))
+        self.start = stack.enter_context(ThreadPoolExecutor(8)).submit
+        self.plain = self.connect()
+        self.plain.execute(SCHEMA)
+
+    def connect(self, **keys):
+        db = libdqlitepy.open(self.name, cluster=self.cluster.addresses, autocommit=True, check_same_thread=False, **keys)
+        return self.stack.enter_context(closing(db))
+
+    def sessions(self):
+        return [it for it in self.client.sessions().sessions if it.database == self.name]
+
+    def await_commits(self, count):
+        wait_until(lambda: sum(it.state == "committing" for it in self.sessions()) == count, what=f"{count} commits")
+
+    def await_statement(self, sql):
+        wait_until(lambda: any(it.statement == sql for it in self.sessions()), what=sql)
+
+    @contextmanager
+    def pending(self, sql="INSERT INTO t VALUES (1)"):
+        (held := self.cluster.work / "held").touch()
+        try:
+            base = self.start(self.connect().execute, sql)
+            self.await_commits(1)
+            yield
+            assert not base.done()
+        finally:
+            held.unlink()
+        base.result()
+
+    def waiting(self, call, *arguments):
+        future = self.start(call, *arguments)
+        assert not wait([future], MOMENT).done, future.result()
+        return future
+
+
+def with_held_disks(folder, modes):
+    return stored(folder, modes, faulty_disk(folder, HELD_LOG) | {"HELD_LOG": str(folder / "held")})
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with with_held_disks(tmp_path_factory.mktemp("early"), ["file"]) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def scene(cluster):
+    with ExitStack() as stack:
+        yield Scene(cluster, stack)
+
+
+@pytest.fixture
+def db(scene):
+    return scene.connect(pipelined_commits=True)
+
+
+def test_pipelined_commits_are_pending_together(scene, monkeypatch):
+    monkeypatch.setenv("DQLITEPY_PIPELINED_COMMITS", "yes")
+    commits = []
+    with scene.pending():
+        for number in (2, 3, 4):
+            db = scene.connect()
+            db.execute("begin immediate")
+            db.execute("SAVEPOINT s")
+            assert db.execute(insert(number) + " RETURNING rowid").fetchall() == [(number,)]
+            assert db.execute("UPDATE t SET x = x").rowcount == number
+            commits.append(scene.start(db.execute, "COMMIT"))
+            scene.await_commits(number)
+        assert values(scene.plain) == [] and not any(it.done() for it in commits)
+        commits.append(scene.waiting(scene.connect(pipelined_commits=False).execute, "BEGIN IMMEDIATE"))
+    assert all(it.result() for it in commits) and values(scene.plain) == [1, 2, 3, 4]
+
+
+@pytest.mark.parametrize(
+    ("sql", "rows"),
+    [
+        ("SELECT x FROM t", [(1,)]),
+        ("DELETE FROM t RETURNING x", [(1,)]),
+        ("INSERT INTO t VALUES (5) RETURNING 1 IN t", [(1,)]),
+        ("INSERT INTO t SELECT x + 1 FROM t RETURNING x", [(2,)]),
+        ("INSERT INTO t VALUES (1) ON CONFLICT DO UPDATE SET x = x + 2 RETURNING x", [(3,)]),
+        ("INSERT OR IGNORE INTO t VALUES (1)", []),
+        ("INSERT INTO t VALUES (1)", None),
+        ("INSERT OR ROLLBACK INTO t VALUES (1)", None),
+        ("CREATE TABLE u(x)", []),
+        ("PRAGMA user_version", [(0,)]),
+    ],
+)
+def test_other_answers_wait_for_the_base(scene, db, sql, rows):
+    with scene.pending():
+        db.execute("BEGIN IMMEDIATE")
+        answer = scene.waiting(lambda: cursor.fetchall() if (cursor := db.execute(sql)).description else [])
+    assert isinstance(answer.exception(), libdqlitepy.IntegrityError) if rows is None else answer.result() == rows
+
+
+@pytest.mark.parametrize("end", ["COMMIT", "ROLLBACK"])
+def test_an_end_without_changes_releases_the_lock_and_waits(scene, db, end):
+    with scene.pending():
+        db.execute("BEGIN IMMEDIATE")
+        second = scene.waiting(scene.connect(pipelined_commits=True).execute, "BEGIN IMMEDIATE")
+        ended = scene.waiting(db.execute, end)
+        second.result()
+    ended.result()
+
+
+def test_no_lock_is_early_behind_a_changed_schema(scene, db):
+    with scene.pending("CREATE TABLE u(x)"):
+        begun = scene.waiting(db.execute, "BEGIN IMMEDIATE")
+    begun.result()
+
+
+def test_a_large_commit_waits_for_its_turn(scene, db):
+    with scene.pending():
+        db.execute("BEGIN IMMEDIATE")
+        db.execute(insert("zeroblob(5000000)"))
+        commit = scene.waiting(db.execute, "COMMIT")
+        scene.await_commits(1)
+    commit.result()
+    assert len(values(scene.plain)) == 2
+
+
+def test_a_second_session_sees_the_base(scene, db):
+    with scene.pending():
+        db.execute("BEGIN IMMEDIATE")
+        read = scene.waiting(values, scene.plain)
+    assert read.result() == [1]
+
+
+def test_a_second_session_on_a_follower_sees_the_base(tmp_path):
+    with with_held_disks(tmp_path, ["memory"]) as cluster, ExitStack() as stack:
+        address = support.free_address()
+        node = stack.enter_context(libdqlitepy.Node(address, tmp_path / "own", cluster=[*cluster.addresses, address]))
+        scene = Scene(cluster, stack)
+        options = {"read_mode": "linearizable", "check_same_thread": False}
+        reader = stack.enter_context(closing(libdqlitepy.connect(node=node, database=scene.name, **options)))
+        before = metric("linearizable_reads")
+        wait_until(lambda: values(reader) == [] and metric("linearizable_reads") > before, 30)
+        with scene.pending():
+            scene.connect(pipelined_commits=True).execute("BEGIN IMMEDIATE")
+            read = scene.waiting(values, reader)
+            scene.await_statement("SELECT 1")
+        assert read.result() == [1]
+
+
+def test_the_true_holder_is_listed_and_can_be_ended(scene, db):
+    with scene.pending():
+        db.execute("BEGIN IMMEDIATE")
+        db.execute(insert(2))
+        write = scene.start(scene.plain.execute, insert(3))
+        [awaited] = wait_until(lambda: [it.waits_for for it in scene.sessions() if it.waits_for])
+        assert [(it.id, it.statement) for it in scene.sessions() if it.write_lock_ms is not None] == [(awaited, None)]
+        read = scene.start(values, db)
+        wait_until(lambda: any(it.id == awaited and it.statement for it in scene.sessions()))
+        scene.client.end_session(awaited)
+        assert "ended the session" in str(read.exception())
+    write.result()
+    assert values(scene.plain) == [1, 3]
+
+
+def test_the_idle_limit_ends_the_true_holder(scene, db):
+    check(lib.dqlitepy_session_set_idle_lock_timeout(Handle(db._open()), 100))
+    with scene.pending():
+        db.execute("BEGIN IMMEDIATE")
+        wait_until(lambda: "the limit for idle transactions ends" in scene.cluster[1].log())
+
+
+@pytest.mark.parametrize("sql", ["INSERT INTO t VALUES (2)", "INSERT OR IGNORE INTO t VALUES (2)", "REPLACE INTO t VALUES (2)"])
+def test_a_whole_transaction_runs_again_if_a_fence_refuses_its_base(scene, sql):
+    address, other = scene.cluster[1].address, next(names)
+    with wire.Wire(address).open(other) as granting, wire.Wire(address).open(scene.name) as fenced:
+        granting.execute("CREATE TABLE f(holder); INSERT INTO f VALUES ('a')")
+        fenced.execute(f"SELECT dqlitepy_lease_fence('{other}/2/1/0=a'); SELECT * FROM t")
+        with scene.pending():
+            refused = scene.start(fenced.execute, insert(2))
+            scene.await_statement(insert(2))
+            answer = scene.start(whole, scene.plain, "SELECT x FROM t", sql)
+            scene.await_statement(sql if sql == insert(2) else "COMMIT")
+            granted = scene.start(granting.execute, "UPDATE f SET holder = 'b'")
+            wait_until(lambda: any(it.database == other and it.state == "committing" for it in scene.client.sessions().sessions))
+        assert granted.result() and isinstance(refused.exception(), wire.Failure)
+    assert answer.result() == [([1], 0, 0), ([], 2, 1)]
+
+
+def check_all_or_none(db, first):
+    assert whole(db, first, insert(1), insert(1), insert(2)) == (CONSTRAINT, 2)
+    assert whole(db, first, insert(1), "INSERT OR ROLLBACK INTO t VALUES (1)", insert(2) + " RETURNING x") == (CONSTRAINT, 2)
+    assert whole(db, first, insert(1), "INSERT OR FAIL INTO t VALUES (3), (1) RETURNING x") == (CONSTRAINT, 2)
+    assert whole(db, first, insert(1), "SELECT y FROM t") == (ERROR, 2)
+    assert whole(db, first, insert(1), "END") == (errors.MISUSE, 2)
+    db.execute("CREATE TABLE child(x REFERENCES t(x) DEFERRABLE INITIALLY DEFERRED)")
+    assert whole(db, first, insert(1), "INSERT INTO child VALUES (7)") == (CONSTRAINT, -1)
+    for limit, query in [(100, "SELECT 1, zeroblob(200)"), (100_000, LARGE)]:
+        check(lib.dqlitepy_session_set_max_result(Handle(db._open()), c_uint64(limit)))
+        assert whole(db, first, insert(1), query) == (TOO_BIG, 2)
+    assert values(db) == whole(db) == [] and not db.in_transaction
+    assert whole(db, first, insert(5) + " RETURNING x")[1] == ([5], 1, 1)
+
+
+@pytest.mark.parametrize("first", ["SELECT 1", "SAVEPOINT sent_singly"])
+def test_a_whole_transaction_is_all_or_none(scene, first):
+    check_all_or_none(scene.plain, first)
+
+
+@pytest.mark.long
+@pytest.mark.release(since="0.6")
+@pytest.mark.skipif("CLUSTER_EARLIER_LIBRARY" not in os.environ, reason="CLUSTER_EARLIER_LIBRARY names no earlier release")
+def test_a_leader_of_an_earlier_release_is_only_slower(tmp_path):
+    with Cluster(tmp_path, 1, listed=False) as cluster, ExitStack() as stack:
+        cluster[1].library = os.environ["CLUSTER_EARLIER_LIBRARY"]
+        cluster[1].start()
+        check_all_or_none(Scene(cluster, stack).connect(pipelined_commits=True), "SELECT 1")
+
+
+def test_a_long_list_is_still_one_transaction(scene):
+    texts = [insert(f"'{number:0{100_000 if number == 0 else 2000}}'") for number in range(80)]
+    assert whole(scene.plain, *texts, texts[1]) == (CONSTRAINT, 80)
+    assert whole(scene.plain, *texts) == [([], number + 1, 1) for number in range(80)]
+
+
+def test_a_reader_may_send_only_reads(scene):
+    check(lib.dqlitepy_session_restrict(Handle(scene.plain._open()), 2))
+    assert whole(scene.plain, "SELECT count(*) FROM t") == [([0], 0, 0)]
+    assert whole(scene.plain, "SELECT 1", insert(1)) == (READ_ONLY, 1)
+
+
+@pytest.mark.parametrize("last", ["SELECT 1", LARGE, "SAVEPOINT sent_singly"], ids=["small", "large", "singly"])
+def test_any_answer_of_a_whole_transaction_may_be_lost(tmp_path, last):
+    with proxied_node(tmp_path) as node, closing(libdqlitepy.connect(addresses=node.proxy.address, autocommit=True)) as db:
+        db.execute(SCHEMA)
+        for passing in range(10):
+            node.proxy.countdowns = [passing]
+            added, found, _ = whole(db, insert("random()") + " RETURNING x", "SELECT x FROM t ORDER BY rowid", last)
+            node.proxy.countdowns = []
+            assert added == (values(db)[-1:], passing + 1, 1) and found[0] == values(db)
+
+
+def test_the_results_of_a_commit_come_from_its_receipt(tmp_path):
+    def without_lost_rows(server):
+        answer = server.response()
+        if answer[0] == wire.ROWS and b"lost" in answer[2]:
+            node.proxy.lose("answer", "COMMIT")
+        else:
+            yield answer
+
+    with proxied_node(tmp_path) as node, closing(libdqlitepy.connect(addresses=node.proxy.address, autocommit=True)) as db:
+        db.execute(SCHEMA)
+        node.proxy.answers, resolved = without_lost_rows, metric("resolved_writes")
+        assert whole(db, insert("random()"), "SELECT x AS lost FROM t") == [([], 1, 1), (values(db), 0, 0)]
+        assert metric("resolved_writes") == resolved + 1
