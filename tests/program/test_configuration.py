@@ -37,13 +37,20 @@ def test_options_override_variables_and_those_the_file(monkeypatch):
     assert sorted(str(it.parent) for it in Path().rglob("info.yaml")) == ["b", "c", "etc/a"]
 
 
+def test_every_switch_takes_the_words_of_the_librarys_settings():
+    for word, is_on in {"true": True, "false": False, '"Yes"': True, "0": False}.items():
+        switches = f'packed-log = {word}\nsticky-leader = {word}\nmount = "no"'
+        ok("run", "--config", configure(f'databases = "app"\ndir = "a"\nprogram = ["true"]\n{switches}'))
+        assert ("packed log" in ok("doctor", "etc/a")) == is_on, word
+
+
 def test_a_wrong_file_is_refused_without_showing_a_secret():
     ok("secret", "secret")
     secret = Path("secret").read_text().strip()
     for line, words in {
         "one_instance = true": "nearest one is one-instance",
         'keep = "7d"': "nearest one is backup-keep",
-        'mount = "no"': "true or false",
+        'mount = "maybe"': "true or false",
         'voters = "many"': "--voters",
         'backup = "$HOME/x"': "is no store",
         'backup = "nas:/x"': "is no store",

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf, absolute};
 
 use clap::{Arg, ArgAction, Args, Command};
 use dqlitepy_base::failure::{Failure, Result, file_failed, quoted};
-use dqlitepy_common::setting::with_home;
+use dqlitepy_common::setting::{switch, with_home};
 use dqlitepy_folder::protocol::DEFAULT_DIRECTORY;
 use dqlitepy_hrana::SqlOptions;
 use dqlitepy_supervisor::Run;
@@ -154,11 +154,14 @@ pub(crate) struct Settings(pub(crate) Table);
 
 impl Settings {
     /// Checks the keys and the types of their values. The command line's parser checks the rest.
-    pub(crate) fn new(table: Table, origin: &Path) -> Result<Self> {
+    pub(crate) fn new(mut table: Table, origin: &Path) -> Result<Self> {
         let options = options();
-        for (key, value) in &table {
+        for (key, value) in &mut table {
             let problem = match options.iter().find(|option| key_of(option) == key) {
-                Some(option) => wrong_type(option, value).map(|wanted| format!("has to be {wanted}")),
+                Some(option) => {
+                    normalize_switch(option, value);
+                    wrong_type(option, value).map(|wanted| format!("has to be {wanted}"))
+                }
                 None => {
                     let plain = key.to_ascii_lowercase().replace("dqlitepy_", "");
                     let distance = |known: &&str| (!known.ends_with(&plain), strsim::osa_distance(&plain, known));
@@ -280,6 +283,23 @@ impl Settings {
             }
         }
         Ok(format!("{mark}{text}"))
+    }
+}
+
+/// Lets each switch take the same words as the library's settings, whether its option is a flag or has a value.
+fn normalize_switch(option: &Arg, value: &mut Value) {
+    let Some(is_on) = value.as_str().map_or_else(|| switch(&value.to_string()), switch) else {
+        return;
+    };
+    if matches!(option.get_action(), ArgAction::SetTrue) {
+        *value = is_on.into();
+    } else if value.is_bool()
+        && option
+            .get_value_names()
+            .is_some_and(|names| names.iter().any(|it| it == "SWITCH"))
+    {
+        // A plain false would count as a missing key.
+        *value = if is_on { "yes" } else { "no" }.into();
     }
 }
 
