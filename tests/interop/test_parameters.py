@@ -33,10 +33,10 @@ def test_many_parameters_are_bound_or_refused(place, way):
                 cursor = CALLS[way](db, *arguments)
             except libdqlitepy.ProgrammingError as error:
                 assert count > 255 and "255 parameters" in str(error)
-            except libdqlitepy.DatabaseError as error:
-                if way == "returning" and "rows yielded when none expected" in str(error):
-                    pytest.xfail(reason="docs/reference/known-faults.md")
-                raise
+            except libdqlitepy.TransactionLostError as error:  # dqlite 1.18
+                assert way == "returning" and "Leave RETURNING out" in str(error)
+                db.rollback()
+                db.execute("BEGIN")
             else:
                 assert way in ("write", "batch") or cursor.fetchall() == [(it,) for it in range(count)]
                 # Python's SQLite may lack RETURNING.

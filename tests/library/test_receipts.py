@@ -514,8 +514,6 @@ def test_returning_is_refused_where_the_leader_would_lose_it(go, tmp_path):
         try:
             db.execute(increment).fetchall()
         except libdqlitepy.ProgrammingError as error:
-            assert "between BEGIN and COMMIT" in str(error)
-            db.execute("BEGIN")
-            assert db.execute(increment).fetchall() == [(1,)]
-            db.execute("COMMIT")
+            assert "Leave RETURNING out" in str(error)
+            db.execute(increment.removesuffix(" RETURNING n"))
         assert value(other) == 1

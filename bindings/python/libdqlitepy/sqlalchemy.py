@@ -34,7 +34,7 @@ from libdqlitepy._dialect.undecided import UndecidedWrite
 from libdqlitepy._dialect.url import host_address, refuse_drop_database
 from libdqlitepy._driver.target import Target
 from libdqlitepy._driver.unsupported import explain_unsupported
-from libdqlitepy._sql.statement import Kind, outer_tokens
+from libdqlitepy._sql.statement import Kind, outer_tokens, words_of
 from libdqlitepy._turns.grants import PoolName, check_out
 
 if TYPE_CHECKING:
@@ -211,7 +211,8 @@ class Dialect(SQLiteDialect):
         return bool(dbapi_conn.autocommit)
 
     def do_begin(self, dbapi_connection: Any) -> None:
-        if _is_serializable(dbapi_connection):
+        # A listener of the event "begin" may have sent BEGIN, as SQLAlchemy's manual advises for sqlite3.
+        if _is_serializable(dbapi_connection) and not dbapi_connection.in_transaction:
             dbapi_connection.begin("IMMEDIATE")
 
     def do_commit(self, dbapi_connection: Any) -> None:
@@ -241,6 +242,8 @@ class Dialect(SQLiteDialect):
     ) -> None:
         if self._undecided:
             self._await_undecided()
+        if _is_serializable(connection) and not connection.in_transaction and _is_deferred_begin(statement):
+            statement = "BEGIN IMMEDIATE"  # this level promises the write lock
         wants_lock = getattr(getattr(context, "compiled", None), "wants_write_lock", False)
         if wants_lock or "alembic.op" in sys.modules:
             self._begin_early(connection, statement, wants_lock)
@@ -349,6 +352,10 @@ def _check_out(dialect: Any, connection: Any, _record: Any, _proxy: Any) -> None
 
 def _is_serializable(connection: Any) -> bool:
     return getattr(connection, "serializable", False)
+
+
+def _is_deferred_begin(statement: str) -> bool:
+    return [word for word in words_of(statement) if word not in ("DEFERRED", "TRANSACTION")] == ["BEGIN"]
 
 
 def _is_migrated_by_alembic(connection: Any) -> bool:

@@ -93,6 +93,49 @@ def test_isolation_levels(engine):
         assert connection.get_isolation_level() == "READ COMMITTED"
 
 
+@pytest.mark.parametrize("begin", ["BEGIN", "begin deferred transaction;", "BEGIN IMMEDIATE"])
+@pytest.mark.parametrize("create", [create_engine, create_async_engine])
+def test_a_listener_begins_a_serializable_transaction(engine, node, database, create, begin):
+    """SQLAlchemy's manual recommends these two listeners for sqlite3."""
+    own = create(engine.url, connect_args={"node": node}, isolation_level="SERIALIZABLE")
+    events = getattr(own, "sync_engine", own)
+    event.listen(events, "connect", lambda connection, _: setattr(connection, "isolation_level", None))
+    event.listen(events, "begin", lambda connection: connection.exec_driver_sql(begin))
+
+    def work(connection):
+        for name, end in (("undone", connection.rollback), ("kept", connection.commit)):
+            assert connection.scalars(select(Person.name)).all() == []
+            with engine.connect() as other:
+                other.exec_driver_sql("PRAGMA busy_timeout = 0")
+                with pytest.raises(exc.OperationalError, match="locked"):
+                    other.execute(insert(Person).values(name="other"))
+            connection.execute(insert(Person).values(name=name))
+            end()
+
+    async def main():
+        async with own.connect() as connection:
+            await connection.run_sync(work)
+        await own.dispose()
+
+    if create is create_engine:
+        with own.connect() as connection:
+            work(connection)
+        own.dispose()
+    else:
+        asyncio.run(main())
+    with engine.connect() as connection:
+        assert connection.scalars(select(Person.name)).all() == ["kept"]
+
+
+@pytest.mark.parametrize("replay", [False, True])
+def test_a_migration_beyond_the_timeout_is_told_to_raise_it(engine, node, replay):
+    hasty = create_engine(engine.url, connect_args={"node": node, "timeout": 1, "replay": replay})
+    slow = "CREATE TABLE t AS WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 1e9) SELECT max(i) FROM n"
+    with pytest.raises(exc.DBAPIError, match="raise the connection's `timeout`"), hasty.begin() as connection:
+        connection.exec_driver_sql(slow)
+    hasty.dispose()
+
+
 def test_serializable_transactions_lose_no_update(engine):
     with Session(engine) as session:
         session.add(Person(id=1, name="0"))

@@ -13,7 +13,7 @@ use super::call::Call;
 use super::failure::{self, Failed};
 use super::lost_leaders::LostLeaders;
 use super::replay::{self, recording, recovery, survey};
-use super::transaction::{Cause, Transaction, lost_error};
+use super::transaction::{Cause, RAISE_TIMEOUT, Transaction, lost_error};
 use super::variants::{self, READ_ONLY};
 use super::{Attempt, Changes, Place, Session, local_reads, pipelined, receipts};
 use crate::db::sql::value::check_text;
@@ -98,7 +98,7 @@ impl Session {
                     self.note_success(&statement, call, changes, deadline);
                     return Ok(changes);
                 }
-                Err(failed) => failed,
+                Err(failed) => self.leader.end_after_returning(&statement, failed),
             };
             let variant = match (&failed, &call) {
                 (_, Call::Script(..) | Call::Describe(_) | Call::Whole(..)) => None,
@@ -114,7 +114,7 @@ impl Session {
             let mut answer = None;
             match step {
                 Step::Fail => {
-                    let error = self.fail(&statement, failed, at.scope);
+                    let error = self.fail(&statement, failed, at.scope, at.time_left.is_zero());
                     return self.end_lost(&statement, refusal.unwrap_or(error));
                 }
                 Step::Wait(pause) => {
@@ -138,7 +138,7 @@ impl Session {
                 Step::AskTransaction => match self.connection().ask_transaction(deadline) {
                     Ok(true) => answer = Some(Err(failed)),
                     Ok(false) => {
-                        let error = self.fail(&statement, failed, at.scope);
+                        let error = self.fail(&statement, failed, at.scope, at.time_left.is_zero());
                         // A query that lacks memory or disk rolls back. Its error may lie behind rows that nobody reads, and
                         // the later statements must not commit alone.
                         let lacks_room = NO_MEMORY_OR_DISK.contains(&(error.sqlite_code() & 0xff));
@@ -387,7 +387,7 @@ impl Session {
 
     /// Ends a call after `failed`, and returns the error, which says what became of the statement and the transaction.
     #[cold]
-    fn fail(&mut self, statement: &Statement<'_>, failed: Failed, scope: Scope) -> Error {
+    fn fail(&mut self, statement: &Statement<'_>, failed: Failed, scope: Scope, is_overdue: bool) -> Error {
         if !failed.ends_connection() {
             let error = failed.into_error();
             self.state.note_refusal(statement, &error);
@@ -426,6 +426,8 @@ impl Session {
         let keeps_code = !is_inside || (has_run && (commits || error.kind() == Kind::Shutdown));
         let error = if keeps_code {
             error
+        } else if is_overdue && !has_lost_leader {
+            lost_error(failure::cause_of(&error)).with(RAISE_TIMEOUT)
         } else {
             lost_error(failure::cause_of(&error))
         };
@@ -441,7 +443,7 @@ impl Session {
     /// Ends an unfinished result whose reader cannot continue, and returns the error to report.
     pub(in crate::db) fn abort_rows(&mut self, statement: &Statement<'_>, failed: Failed) -> Error {
         let scope = self.scope(statement);
-        let error = self.fail(statement, failed, scope);
+        let error = self.fail(statement, failed, scope, false);
         self.reads.note_leader();
         self.metrics().error(&error);
         error

@@ -26,6 +26,10 @@ impl Cause {
     }
 }
 
+/// Follows `lost_error` if the call has reached its deadline.
+pub(super) const RAISE_TIMEOUT: &str = "if the statement itself is slow, as in a migration, first raise the connection's \
+    `timeout` (timeout_ms in a URI, dqlitepy_session_set_timeout, or --timeout)";
+
 /// Returns the error for the call that has lost a transaction.
 pub(super) fn lost_error(reason: &str) -> Error {
     Error::new(error::Kind::TransactionLost, reason)

@@ -8,7 +8,7 @@ use super::{Connection, Role};
 use crate::db::session::failure::{Failed, code, refused};
 use crate::db::session::{Attempt, Changes, Session};
 use crate::db::sql::{Kind as Sql, Statement};
-use crate::error::{Error, Result};
+use crate::error::{Detail, Error, Result};
 use crate::statements::restriction::Restriction;
 use crate::wire::{Params, Response, Value};
 
@@ -31,6 +31,13 @@ const FEW_PARAMETERS: usize = 255;
 const BINDS_MANY: &str = "SELECT ?256 IS NOT NULL";
 
 const CONSTRAINT_FOREIGNKEY: i32 = 787;
+/// SQLITE_ROW, with which dqlite 1.18 fails a write that returns rows.
+const UNEXPECTED_ROW: i32 = 100;
+const WITHOUT_RETURNING: &str = "Leave RETURNING out, or let a node of libdqlitepy lead (dqlitepy transfer)";
+
+fn has_returning(statement: &Statement<'_>) -> bool {
+    statement.rows && matches!(statement.kind, Sql::Insert | Sql::Change)
+}
 
 /// `confirmed` comes from the answer to OPEN. Older nodes ignore the flag, and confirm nothing.
 pub(super) fn check_restriction(wanted: Restriction, confirmed: u64, address: &str) -> Result<()> {
@@ -79,19 +86,34 @@ impl Connection {
         statement: &Statement<'_>,
         deadline: Instant,
     ) -> Attempt<()> {
-        let returns = statement.rows && matches!(statement.kind, Sql::Insert | Sql::Change);
-        if !returns || self.is_inside() || self.keeps_receipts() {
+        if !has_returning(statement) || self.is_inside() || self.keeps_receipts() {
             return Ok(());
         }
         match self.ask(&query_sql(WITHOUT_COLUMNS, Params::NONE), deadline)? {
             Response::Failure { message, .. } if message == NO_COLUMNS.as_bytes() => {
-                Err(Failed::Refused(Error::misuse(
+                Err(Failed::Refused(Error::misuse(format!(
                     "the leader runs an old version of dqlite, which loses a write with RETURNING outside a transaction; \
-                 nothing was changed. Put it between BEGIN and COMMIT",
-                )))
+                     nothing was changed. {WITHOUT_RETURNING}"
+                ))))
             }
             Response::Failure { code, message } => Err(refused(&Statement::READ, code, message)),
             _ => Ok(()),
+        }
+    }
+
+    /// dqlite 1.18 fails a write with RETURNING after it has changed the rows, so the transaction must not be committed.
+    #[cold]
+    pub(in crate::db::session) fn end_after_returning(&self, statement: &Statement<'_>, failed: Failed) -> Failed {
+        match failed {
+            Failed::Refused(error)
+                if error.sqlite_code() == UNEXPECTED_ROW && has_returning(statement) && self.is_inside() =>
+            {
+                let text = format!(
+                    "the leader runs a version of dqlite that fails a write with RETURNING. {WITHOUT_RETURNING}"
+                );
+                Failed::Ended(Error::misuse(text).with_detail(Detail::Stopped))
+            }
+            failed => failed,
         }
     }
 
