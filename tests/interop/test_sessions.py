@@ -48,3 +48,9 @@ def test_a_leader_of_an_earlier_release(tmp_path):
         wait_until(lambda: all_vote(cluster), 60)
         cluster.make_leader(earlier)
         check_answers(earlier.address, "libdqlitepy 0.2")
+
+
+def test_a_member_that_never_reports_its_status_is_reachable(place):
+    (theirs,) = start(place, "theirs", voters=1)
+    done = run("status", theirs.address)
+    assert done.returncode == 0 and "leader" in done.stdout and "unreachable" not in done.stdout, done.stdout

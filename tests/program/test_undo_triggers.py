@@ -31,7 +31,7 @@ def test_an_open_session_keeps_its_triggers(node, folder, conflict):
 def test_a_leader_of_go_dqlite_suspends_triggers(go, folder, tmp_path):
     demo = godqlite.Demo(go, tmp_path, free_address())
     try:
-        # dqlite 1.11 never answers the request for its status, so commands wait for their timeout.
+        # dqlite 1.11 never answers the request for its status, and a short timeout shortens the wait for it.
         fail_twice_and_undo(demo.address, folder, "ROLLBACK", "--timeout", 2)
     finally:
         demo.end()

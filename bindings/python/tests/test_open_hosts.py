@@ -449,11 +449,10 @@ def test_one_of_two_hosts_continues_when_the_other_leaves(make_hosts, workers, h
 
 
 @pytest.mark.long
-@pytest.mark.xfail(strict=False, raises=Raised, reason="docs/reference/known-faults.md")
 def test_a_member_that_has_just_started_takes_the_lead(make_hosts):
     first, second = hosts = make_hosts(2)
     form(hosts)
-    for _ in range(4):
+    for _ in range(12):
         stop(second)
         second.start(hosts)
         worker = first.workers[0]

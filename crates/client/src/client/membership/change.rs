@@ -22,7 +22,7 @@ const BUSY: u64 = 5;
 const IO_ERROR: u64 = 10;
 
 /// The pause before a membership change is retried. It gives another change, or an election, time to end.
-const PAUSE: Duration = Duration::from_millis(50);
+pub(super) const PAUSE: Duration = Duration::from_millis(50);
 
 /// The result of one attempt to change the membership.
 pub(crate) enum Outcome {

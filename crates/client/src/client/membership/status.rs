@@ -9,6 +9,7 @@ use crate::client::leader::introduction::introduce;
 use crate::client::membership::client::Client;
 use crate::client::membership::probe::{Metadata, describe};
 use crate::error::{Error, Kind, Result};
+use crate::limits;
 use crate::net::Address;
 use crate::wire::{Profile, Request, Response, Setup, StoreReport};
 
@@ -77,7 +78,10 @@ impl Client {
         let mut conn = self.connector.dial(&address.to_string(), deadline)?;
         let metadata = describe(&mut conn, deadline)?;
         let node = introduce(&mut conn, deadline)?;
-        let more = more(&mut conn, deadline)?;
+        let more = match node.profile {
+            Some(_) => more(&mut conn, deadline)?,
+            None => more_unless_silent(&mut conn, deadline)?,
+        };
         let store = match more {
             Some(_) => store(&mut conn, deadline)?,
             None => None,
@@ -135,6 +139,18 @@ fn store(conn: &mut Conn, deadline: Instant) -> Result<Option<StoreReport>> {
         Response::Store(report) => Ok(Some(report)),
         Response::Failure { code, .. } if code == UNKNOWN_REQUEST => Ok(None),
         other => Err(unexpected("STORE", &other)),
+    }
+}
+
+/// dqlite 1.11 never answers a request that it does not know. After None, the connection may be unusable.
+fn more_unless_silent(conn: &mut Conn, deadline: Instant) -> Result<Option<More>> {
+    let now = Instant::now();
+    match more(
+        conn,
+        now + limits::PROBE.min(deadline.saturating_duration_since(now) / 2),
+    ) {
+        Err(error) if error.kind() == Kind::Timeout => Ok(None),
+        answer => answer,
     }
 }
 
