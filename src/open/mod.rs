@@ -103,6 +103,12 @@ fn settings_of(uri: &mut Uri) -> Result<Settings> {
     let Uri { path, keys, .. } = uri;
     // The extension's URIs work here too, but nothing would apply SQLite's other parameters, such as mode=ro.
     keys.retain(|(key, value)| key != "vfs" || value != "dqlitepy");
+    if keys.iter().any(|(key, value)| key == "mode" && value == "ro") {
+        return Err(Error::invalid(
+            "open has no key \"mode\". For a session that only reads, call restrict(\"read_only\") on it, or \
+             dqlitepy_session_restrict in C (docs/using/restrictions.md)",
+        ));
+    }
     // The Python package recognizes this list by its end.
     let known = Settings::keys()
         .filter(|key| *key != "fence")

@@ -111,11 +111,17 @@ impl Settings {
     pub(crate) fn of_uri(path: &Path, pairs: &[(String, String)]) -> Result<Self> {
         let mut ours = pairs.to_vec();
         ours.retain(|(key, _)| !SQLITE_KEYS.contains(&key.as_str()) && !key.starts_with('_'));
-        let settings = Self::new(path, &ours).map_err(|error| error.at("the URI"))?;
+        let mut settings = Self::new(path, &ours).map_err(|error| error.at("the URI"))?;
         if let Some(dir) = settings.cluster.dir()
             && let Some(doubt) = doubt_about_dir(dir, pairs).filter(|_| !has_node(dir))
         {
             return Err(Error::invalid(doubt));
+        }
+        // With this mode SQLite creates no file. A marker or a data directory stands for that file, but mere addresses do not.
+        if settings.cluster.node.is_none() && pairs.iter().any(|(key, value)| key == "mode" && value == "rw") {
+            settings.doubt = Some(
+                "it is missing or empty, and mode=rw creates no database: correct its name, or use mode=rwc".to_owned(),
+            );
         }
         Ok(settings)
     }

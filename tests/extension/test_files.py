@@ -194,6 +194,23 @@ def test_a_deleted_or_restored_database_is_read_anew(db, session, tmp_path):
     assert one(db, "SELECT count(*) FROM t") == 5
 
 
+def test_mode_rw_creates_no_database_on_a_node_elsewhere(db, node, tmp_path):
+    def create(uri):
+        with closing(connect(uri, uri=True)) as other:
+            other.execute("CREATE TABLE new(a)")
+
+    name, cluster = f"file:{tmp_path}/{tmp_path.name}", f"cluster={node['address']}"
+    with pytest.raises(sqlite3.OperationalError, match="unable to open"):
+        create(f"{name}-typo?{cluster}&mode=rw")
+    with libdqlitepy.Client([node["address"]]) as client:
+        written = [it["name"] for it in client.status(node["address"])["databases"] if it["version"]]
+        assert tmp_path.name in written and f"{tmp_path.name}-typo" not in written
+    create(f"{name}?{cluster}&mode=rw")
+    create(f"{name}-typo?{cluster}&mode=rwc")
+    create(f"{name}-own?address={node['address']}&dir={node['dir']}&mode=rw")
+    create(f"file:{marker(tmp_path / 'marked.db', cluster=node['address'])}?mode=rw")
+
+
 def test_a_uri_names_the_same_database(db, node, tmp_path):
     fill(db, 2)
     for settings in (
