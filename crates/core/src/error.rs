@@ -81,6 +81,8 @@ pub enum Detail {
     LeaderAnswered,
     /// The library has refused to repeat a statement, and its caller should not do so either.
     Stopped,
+    /// Another node or socket has the data directory or the port.
+    InUse,
 }
 
 /// The library's error type: a kind, a human-readable message, and SQLite's extended result code (0 = none).

@@ -17,7 +17,7 @@ pub(crate) use super::yaml::{Entry, parse, sequence};
 use crate::client::Member;
 use crate::engine::store::failures;
 use crate::engine::store::files::{OUTVOTED, PAGES, is_foreign_meta};
-use crate::error::{Error, Result};
+use crate::error::{Detail, Error, Result};
 use crate::raft_log::manifest::{EVIDENCE, MANIFEST, WITNESSES};
 use crate::raft_log::mark;
 use crate::raft_log::names::{Kind, kind_of};
@@ -431,6 +431,7 @@ pub(crate) fn in_use(dir: &Path) -> Error {
         "data_dir {} is in use by another node (in this or another process); stop that node first; {SHARING}",
         dir.display()
     ))
+    .with_detail(Detail::InUse)
 }
 
 pub(crate) fn read(path: &Path) -> Result<Option<String>> {

@@ -18,7 +18,7 @@ use crate::client::{Connector, Wake};
 use crate::engine::lock_file::LockFile;
 use crate::engine::store::StorageMode;
 use crate::engine::store::files::has_packed_log;
-use crate::error::{Error, Kind, Result};
+use crate::error::{Detail, Error, Kind, Result};
 use crate::log;
 use crate::node::config::Goal;
 use crate::node::directory::claims::Claims;
@@ -187,8 +187,7 @@ impl Keeper {
                     return Err(error);
                 }
                 // The other process is exiting, or has no keeper and has started at the same time.
-                Some(Err(error))
-                    if error.message().contains("is in use by another") && (pause < PAUSE || self.is_in_use()) => {}
+                Some(Err(error)) if error.detail() == Detail::InUse && (pause < PAUSE || self.is_in_use()) => {}
                 Some(Err(error)) => {
                     self.fail(error);
                     pause = PAUSE;

@@ -4,7 +4,7 @@ use std::fs;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use crate::error::{Error, Kind, Result};
+use crate::error::{Detail, Error, Kind, Result};
 use crate::net::{self, Address, ListenSocket};
 use crate::node::config::{Config, Goal};
 use crate::node::directory::files::{self, Created, Entry};
@@ -74,7 +74,7 @@ pub(crate) fn listen(config: &Config, known: Option<&Entry>) -> Result<(ListenSo
 
 /// Workers that start together meet at the port, before any of them has locked the directory.
 fn name_sharing(error: Error, dir: &Path) -> Error {
-    match error.message().contains("is in use by another socket") {
+    match error.detail() == Detail::InUse {
         true => error.with(format!(
             "each data directory needs its own port, and this node uses {}. Within one directory, {}",
             dir.display(),

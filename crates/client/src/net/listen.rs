@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use socket2::{Domain, Socket, Type};
 
-use crate::error::{Error, Kind, Result};
+use crate::error::{Detail, Error, Kind, Result};
 use crate::net::{Address, neighbour};
 
 /// The start of a node's answer to a client for which it has no room.
@@ -166,7 +166,13 @@ fn explain(address: &Address, at: SocketAddr, error: &io::Error) -> Error {
         Some(libc::EAFNOSUPPORT) => (Kind::Invalid, format!("this host does not speak the protocol of {ip}")),
         _ => (Kind::Internal, error.to_string()),
     };
-    Error::new(kind, reason).at(format_args!("cannot listen on {address}"))
+    let detail = match error.kind() {
+        io::ErrorKind::AddrInUse => Detail::InUse,
+        _ => Detail::None,
+    };
+    Error::new(kind, reason)
+        .with_detail(detail)
+        .at(format_args!("cannot listen on {address}"))
 }
 
 #[cfg(test)]

@@ -49,7 +49,7 @@ pub(super) fn find(dir: &Path, directory: &mut Directory, mut findings: Findings
     let mut own_files: Vec<&str> = files::restorable(dir).into_iter().map(|(name, _)| name).collect();
     if directory.running {
         // The node may be writing or removing these.
-        data.retain(|problem| problem.severe && !problem.what.ends_with("missing or empty"));
+        data.retain(|problem| problem.severe && !problem.is_partial_snapshot);
         own_files.clear();
     }
     // Damage may hide the entries that added members, and the advice for a lone node would endanger a cluster.

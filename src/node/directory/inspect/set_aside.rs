@@ -59,6 +59,7 @@ pub(crate) fn check(dir: &Path) -> Result<Option<String>> {
         file,
         what,
         advice,
+        ..
     }) = find(dir, &names)
     else {
         return Ok(None);

@@ -113,7 +113,10 @@ fn of_snapshots(snapshots: &[Snapshot], listed: &[&Snapshot], segments: &[&Segme
             ),
             State::DamagedContent => (is_newest, snapshot.name.clone(), "is damaged; it holds the databases"),
         };
-        Some(Problem::damage(&file, what).needed_if(severe))
+        Some(Problem {
+            is_partial_snapshot: matches!(snapshot.state, State::NoContent | State::NoMeta | State::EmptyMeta),
+            ..Problem::damage(&file, what).needed_if(severe)
+        })
     };
     snapshots.iter().filter_map(problem).collect()
 }

@@ -21,6 +21,8 @@ pub struct Member {
 pub struct Problem {
     /// Whether the node cannot start until the problem is repaired.
     pub severe: bool,
+    /// One of a snapshot's two files is missing or empty, which is normal while a node writes or removes them.
+    pub is_partial_snapshot: bool,
     pub file: String,
     pub what: String,
     pub advice: String,
@@ -30,6 +32,7 @@ impl Problem {
     pub fn damage(file: &str, what: &str) -> Self {
         Self {
             severe: true,
+            is_partial_snapshot: false,
             file: file.to_owned(),
             what: what.to_owned(),
             advice: String::new(),
