@@ -58,6 +58,19 @@ def test_a_directory_keeps_its_format_until_the_setting_names_the_other(tmp_path
             assert done.returncode == 0 and ("mode, packed log" in done.stdout) == expected, done.stdout
 
 
+def test_unpacking_sets_a_stray_file_of_the_mark_aside(tmp_path):
+    with Cluster(tmp_path, 1, node=Server) as one:
+        model, server = Model(one), one[1]
+        for packs in ("yes", "no", "yes", "no"):
+            serve(server, "--storage", "file", "--packed-log", packs)
+            model.write(3).check()
+            server.kill()
+            if packs == "yes":
+                (server.dir / MARK / "notes").write_text("mine")
+        assert not (server.dir / MARK).exists()
+        assert [file.read_text() for file in server.dir.glob("stray-*/*")] == ["mine"] * 2
+
+
 @pytest.mark.parametrize("way", ["open", "Node", "extension", "variable", "run"])
 def test_each_way_packs_the_log(tmp_path, address, way):
     directory = tmp_path / "data"

@@ -94,22 +94,14 @@ ssize_t pwrite64(int fd, const void *data, size_t size, off_t at) {
 
 @pytest.mark.long
 @pytest.mark.parametrize(("members", "is_shared"), [(1, True)])
-@pytest.mark.xfail(strict=True, raises=subprocess.CalledProcessError, reason="docs/reference/known-faults.md")
 def test_a_segment_that_does_not_fit_leaves_room_for_the_checkpoint(full, tmp_path):
-    drop, content = "PRAGMA secure_delete = ON; DROP TABLE t", "SELECT hex(sha3_query('SELECT a FROM t')); PRAGMA integrity_check"
-    before, slow = full.sql("app.db", content), tmp_path / "slow"
+    slow = tmp_path / "slow"
     full.stop()
     full.start(SLOW=str(slow), **faulty_disk(tmp_path, SLOW_REFUSAL)).ready()
     slow.touch()
-    dropped = full.attach("sqlite3", "app.db", drop, check=False)
+    full.sql("app.db", "PRAGMA secure_delete = ON; DROP TABLE t")
     slow.unlink()
-    if dropped.returncode:
-        assert "could not take a snapshot" in full.log()
-        assert full.sql("app.db", content) == before
-        (full.dir / "ballast").unlink()
-        full.sql("app.db", drop)
     wait_for_room(full, "app.db")
-    dropped.check_returncode()
 
 
 @pytest.mark.long

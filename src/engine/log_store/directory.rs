@@ -10,7 +10,7 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, fchown};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 use rustix::fs::{AtFlags, OFlags, StatxFlags, fcntl_setfl, statx};
@@ -177,6 +177,10 @@ impl Directory {
     fn create_segment(&self, name: &str, zeros: usize) -> io::Result<Box<dyn File>> {
         let mut segment = self.open_with(name, libc::O_RDWR | libc::O_CREAT | libc::O_EXCL | libc::O_DSYNC)?;
         let allocated = segment.with(ALLOCATING, |file| {
+            // An allocation that does not fit would hold all free blocks for a moment, and fail a checkpoint that needs them.
+            if free_bytes(file).is_some_and(|free| free < self.segment_size as u64) {
+                return Err(Errno::NOSPC.into());
+            }
             if self.has_direct_io.load(SeqCst) {
                 // SAFETY: the call takes only numbers. It cannot change O_DSYNC.
                 call(|| unsafe { libc::fcntl(file.as_raw_fd(), libc::F_SETFL, libc::O_DIRECT | libc::O_DSYNC) })?;
@@ -327,6 +331,14 @@ impl Disk for Directory {
 
     fn remove_folder(&self, folder: &str, file: &str) -> io::Result<()> {
         if_found(self.open_folder(folder)?.remove(file))?;
+        if self.list_folder(folder)?.iter().any(|name| name != "." && name != "..") {
+            let aside = format!("stray-{}", UNIX_EPOCH.elapsed().unwrap_or_default().as_millis());
+            self.rename(folder, &aside)?;
+            crate::log::warn(format_args!(
+                "{folder} held files that are not the node's; they are now in {aside}"
+            ));
+            return Ok(());
+        }
         // SAFETY: `at` passes a string.
         let remove = |at, name| unsafe { libc::unlinkat(at, name, libc::AT_REMOVEDIR) };
         self.at("removing", folder, remove).map(drop)
@@ -350,6 +362,17 @@ impl Disk for Directory {
             false => Ok(()),
         }
     }
+}
+
+/// Returns the room that this user has on the file's file system, if that reports any size.
+fn free_bytes(file: &fs::File) -> Option<u64> {
+    let disk = rustix::fs::fstatvfs(file).ok().filter(|disk| disk.f_blocks > 0)?;
+    let blocks = if crate::sys::user() == 0 {
+        disk.f_bfree
+    } else {
+        disk.f_bavail
+    };
+    Some(blocks.saturating_mul(disk.f_frsize))
 }
 
 fn named(kind: ErrorKind, verb: &str, name: &str, error: &io::Error) -> io::Error {

@@ -35,7 +35,7 @@ pub trait Disk: Files + Send + Sync {
     fn remove(&self, name: &str) -> io::Result<()>;
     /// Creates a folder with one file, or completes it. Only the folder's own name still needs `sync`.
     fn create_folder(&self, folder: &str, file: &str, content: &[u8]) -> io::Result<()>;
-    /// Removes a folder that has at most this file.
+    /// Removes this file and its folder. A folder with other files gets another name instead.
     fn remove_folder(&self, folder: &str, file: &str) -> io::Result<()>;
     fn sync(&self) -> io::Result<()>;
 
