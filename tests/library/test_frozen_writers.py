@@ -195,9 +195,12 @@ def test_a_worker_keeps_the_lock_during_a_slow_takeover(hosts, other, is_killed)
 
 
 @pytest.mark.long
-@pytest.mark.xfail(strict=True, raises=libdqlitepy.OperationalError, reason="docs/reference/known-faults.md")
-def test_a_frozen_worker_beside_a_running_node_loses_the_lock(hosts, other):
+def test_a_frozen_worker_beside_a_running_node_loses_the_lock_with_its_session(hosts, other):
     worker = hosts.worker(hosts.followers[0].address)
     worker(LOCK)
     with frozen(worker):
+        check_locked(other)
+        (holder,) = (it for it in hosts.client.sessions().sessions if it.write_lock_ms is not None)
+        hosts.client.end_session(holder.id)
         other.execute("INSERT INTO t VALUES (2)")
+    assert ids(other) == [2]

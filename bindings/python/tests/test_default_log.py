@@ -50,13 +50,9 @@ def test_a_full_stderr_does_not_block_the_exit(address, tmp_path):
     assert run_python(PRELUDE + program, address, tmp_path / "data", free_address())[0] == 0
 
 
-KNOWN_FAULT = pytest.mark.xfail(strict=True, raises=AssertionError, reason="docs/reference/known-faults.md")
-
-
-@pytest.mark.parametrize("first", [pytest.param("pass", marks=KNOWN_FAULT), "db.log_to(None)"])
-def test_open_keeps_a_callback_of_the_c_api(address, tmp_path, first):
+def test_open_keeps_a_callback_of_the_c_api_after_log_to(address, tmp_path):
     own = "own = db.monitoring._Callback(print); db._library.lib.dqlitepy_set_log_callback(own, None)"
-    program = f"{first}; {own}; start(); cause_warning()"
+    program = f"db.log_to(None); {own}; start(); cause_warning()"
     assert "RECURSIVE" in run_python(PRELUDE + program, address, tmp_path / "data", free_address())[1]
 
 

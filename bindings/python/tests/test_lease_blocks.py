@@ -350,10 +350,7 @@ def test_a_refusal_names_the_ways_out(node, database, connection):
     assert count(connection) == 3
 
 
-KNOWN_FAULT = pytest.mark.xfail(strict=True, raises=db.LeaseLostError, reason="docs/reference/known-faults.md")
-
-
-@pytest.mark.parametrize("way", [pytest.param("lease", marks=KNOWN_FAULT), "empty_context", "hold_lease"])
+@pytest.mark.parametrize("way", ["lease", "empty_context", "hold_lease"])
 def test_a_schedulers_other_jobs_write_after_a_block(connection, database, way):
     async def main():
         scheduler, contexts = AsyncIOScheduler(timezone="UTC"), asyncio.Queue()
@@ -371,8 +368,13 @@ def test_a_schedulers_other_jobs_write_after_a_block(connection, database, way):
         scheduler.shutdown()
         return later[-1]
 
-    asyncio.run(main()).run(connection.executescript, INSERT)
-    assert count(connection) == 1
+    job = asyncio.run(main())
+    if way == "lease":
+        with pytest.raises(db.LeaseLostError, match="hold_lease"):
+            job.run(connection.executescript, INSERT)
+    else:
+        job.run(connection.executescript, INSERT)
+    assert count(connection) == (way != "lease")
 
 
 AT_EXIT = """

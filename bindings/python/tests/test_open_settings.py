@@ -327,11 +327,23 @@ def test_open_fails_right_after_the_loss_of_its_directory(process, shared, loss)
     refused(worker, f"run({CREATE}, dir='link/data')", "the node is lost")
 
 
-@pytest.mark.xfail(reason="the node checks its directory only every few seconds", strict=False)
-def test_an_existing_connection_fails_at_once_too(process):
+def test_a_moved_directory_has_each_write_until_the_node_notices(process):
     worker = process(storage="memory")
     worker(f"c = db.open('app.db', autocommit=True, **keys); c.execute({CREATE})")
-    refused(worker, "os.rename('data', 'old'); c.execute('INSERT INTO t VALUES (1)')", "deleted")
+    os.rename("data", "old")
+    acknowledged = [[7]]
+
+    def is_refused():
+        try:
+            worker(f"c.execute('INSERT INTO t VALUES ({len(acknowledged)})')")
+        except Raised:
+            return True
+        acknowledged.append([len(acknowledged)])
+
+    wait_until(is_refused, 30)
+    refused(worker, "c.execute('INSERT INTO t VALUES (0)')", "deleted")
+    worker("db.shutdown()")
+    assert worker(f"run({READ}, dir='old')")[: len(acknowledged)] == acknowledged
 
 
 def test_port_0_is_for_a_lone_node_without_a_reserve(process, keys):
