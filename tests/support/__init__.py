@@ -3,6 +3,7 @@
     paths.py         the library and the program under test
     network.py       addresses: on the loopback network, or in network namespaces with faults
     slow_links.py    those namespaces with delayed links that count messages; link_relay.py carries their frames
+    slow_flush.py    disks whose flushes take a chosen time
     waiting.py       waiting for a condition
     harness.py       a cluster of processes on either network; worker.py is the program of each process
     settling.py      the conditions of `Cluster.settle`, which tests call before each fault

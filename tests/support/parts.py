@@ -21,6 +21,7 @@ ALWAYS_IN_CI = (
     "bindings/python/tests/test_shared_model.py",
     "bindings/python/tests/test_turns_model.py",
     "tests/cluster/test_power_loss.py::test_a_node_keeps_what_it_acknowledged[ext4-",
+    "tests/cluster/test_shared_commits.py",
     "tests/extension/test_against_a_file.py::test_random_operations_give_the_results_of_a_file",
     "tests/extension/test_mixed_commits.py",
     "tests/hrana/test_model.py",

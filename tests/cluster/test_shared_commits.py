@@ -1,0 +1,229 @@
+"""A bank mixes whole transactions, sessions with and without pipelined_commits, and the extension, under faults.
+
+Every answer is compared with the final ledger. tellers.py is the program of its three hosts.
+"""
+
+import errno
+import json
+import os
+import random
+from collections import Counter, defaultdict
+from contextlib import ExitStack, closing, suppress
+from types import SimpleNamespace
+
+import pytest
+from run.distant import Program
+from support import ROOT, wait_until
+from support.seeds import chosen_seed
+from support.slow_flush import SlowFlush
+from support.slow_links import SlowLinks, why_no_slow_links
+from support.storage import faulty_disk
+
+from .tellers import ACCOUNTS, SCHEMA, VIEW
+
+pytestmark = pytest.mark.needs("networks")
+HOSTS = (1, 2, 3)
+EARLY, ORDINARY = ["whole", "pipelined"], ["plain", "extension"]
+EARLIER = os.environ.get("CLUSTER_EARLIER_LIBRARY")
+
+
+class Bank:
+    def __init__(self, work, stack):
+        self.work, self.stack, self.rng = work, stack, random.Random(chosen_seed(1))
+        self.net, self.flush = stack.enter_context(closing(SlowLinks(3))), SlowFlush(work)
+        self.addresses = [self.net.address(host) for host in HOSTS]
+        self.failing = faulty_disk(work, (ROOT / "tests/support/failing_calls.c").read_text())["LD_PRELOAD"]
+        self.programs, self.old_hosts = {}, ()
+        self.victims = []  # of each round
+
+    def open(self, old_hosts=()):
+        self.old_hosts = old_hosts
+        self.start(*HOSTS)
+        self.programs[1](f"branch.db.executescript({SCHEMA!r})")
+        voters = "result = sum(member.role == 0 for member in client.cluster())"
+        wait_until(lambda: self.programs[1](voters) == 3, 60, "three voters")
+        return self
+
+    def start(self, *hosts):
+        for host in hosts:
+            variables = self.flush.variables | {"DQLITEPY_TEST_FAULTY_DIR": str(self.work / f"data{host}")}
+            variables["LD_PRELOAD"] += f" {self.failing}"
+            if host in self.old_hosts:
+                variables["DQLITEPY_LIBRARY"] = EARLIER
+            place = SimpleNamespace(folder=self.work, command=lambda *words, host=host: [*self.net.enter(host), *words])
+            self.programs[host] = program = Program(place, attached=False, **variables)
+            self.stack.enter_context(program.process)
+            self.stack.callback(program.process.kill)
+            program.send(f"from cluster.tellers import *; branch = Branch({host}, {self.addresses})")
+        for host in hosts:
+            self.programs[host].receive()
+            self.programs[host](f"client = libdqlitepy.Client({self.addresses})")
+
+    def settled_leader(self):
+        for program in self.programs.values():
+            program(f"branch.db.execute({VIEW!r}).fetchall()")
+        return 1 + self.addresses.index(self.programs[1]("result = client.leader()"))
+
+    def start_tellers(self, hosts, forms, is_calm=False):
+        for host in hosts:
+            chosen = ORDINARY if host in self.old_hosts and forms else forms
+            self.programs[host](f"branch.start({len(self.victims) - 1}, {chosen}, {self.rng.random()}, {is_calm})")
+
+    def await_commits(self, hosts, count=8):
+        def commits():
+            return [
+                self.programs[it]("[it.result() for it in branch.jobs if it.done()]; result = branch.commits") for it in hosts
+            ]
+
+        before = commits()
+        wait_until(lambda: all(now >= then + count for now, then in zip(commits(), before, strict=True)), 20, "commits")
+
+    def round(self, fault, forms=None):
+        leader = self.settled_leader()
+        others = [host for host in HOSTS if host != leader]
+        self.victims.append(None if fault == "fence" else leader)
+        self.net.shape(rtt=2)
+        self.flush.set(self.rng.choice([5, 20, 60]))
+        # Each ordinary transaction waits until no commit is pending. Without them, long chains form.
+        forms = forms or 2 * EARLY + self.rng.choice([EARLY, ORDINARY])
+        if fault == "doomed":
+            self.start_tellers([leader], [])
+            self.programs[leader]("begin = branch.prepare_questions()")
+        else:
+            self.start_tellers(HOSTS, forms, is_calm=fault == "fence")
+            self.await_commits(HOSTS, self.rng.randrange(2, 8))
+        getattr(self, fault)(leader, others)
+        self.flush.set(0)
+        for source in ("branch.stops.set()", "branch.finish()"):
+            for program in self.programs.values():
+                program(source)
+
+    def kill(self, leader, others):
+        self.programs[leader].process.kill()
+        self.programs[leader].process.wait()
+        self.await_commits(others)
+        self.start(leader)
+
+    def cut(self, leader, others):
+        self.net.partition(others)
+        self.await_commits(others)
+        self.net.heal()
+
+    def doomed(self, leader, others):
+        """The leader's host asks about a commit that can reach no other host."""
+        self.net.shape(leader, loss=1)
+        self.programs[leader]("begin()")
+        self.start_tellers(others, ["whole"])
+        self.await_commits(others, 1)
+        self.net.shape()
+
+    def fence(self, leader, others):
+        for host, form in zip(self.rng.sample([leader, others[0]], 2), EARLY, strict=True):
+            self.programs[host](f"branch.lose_lease({'plain' if host in self.old_hosts else form!r}, {self.rng.random()})")
+
+    def full(self, leader, others):
+        fault, calls = (self.work / f"data{leader}.{ending}" for ending in ("fault", "calls"))
+        calls.unlink(missing_ok=True)
+        fault.write_text(f"append * {errno.ENOSPC} 0 1")
+        wait_until(calls.exists, 20, "a failed write")
+        fault.unlink()
+        self.await_commits(others)
+
+    def check(self):
+        """Returns the transactions that healthy hosts have lost."""
+        ask = f"result = [branch.db.execute(it).fetchall() for it in ('SELECT * FROM ledger', {VIEW!r})]"
+        (ledger, (last,)), *copies = (program(ask) for program in self.programs.values())
+        assert copies == [[ledger, [last]]] * 2
+        calls = defaultdict(dict)
+        for line in (self.work / "answers").read_text().splitlines():
+            with suppress(json.JSONDecodeError):  # a kill may cut one off
+                tag, facts = json.loads(line)
+                calls[tag].update(facts, tag=tag)
+        print(sorted(Counter((it["form"], it.get("outcome", "killed")) for it in calls.values()).items()))
+        assert list(anomalies(ledger, last, calls)) == []
+        failed = [it for it in calls.values() if "error" in it and it["kind"] != "fenced"]
+        lost = [it for it in failed if it["host"] != self.victims[it["round"]]]
+        print(f"{len(ledger)} entries; lost on healthy hosts:", *lost, sep="\n")
+        assert [it for it in lost if it["form"] == "whole" or not self.victims[it["round"]]] == []
+        return lost
+
+
+def anomalies(ledger, last, calls):
+    balances, views, places = [0] * ACCOUNTS, {}, {}
+    for number, tag, payer, payee, amount in ledger:
+        balances[payer] -= amount
+        balances[payee] += amount
+        views[number] = [number, tag, json.dumps(balances, separators=(",", ":"))]
+        if places.setdefault(tag, number) != number:
+            yield "applied twice", calls[tag]
+    if last != views.get(len(ledger)):
+        yield "the accounts differ from the ledger", last
+    endings = sorted(((it["ended"], places.get(tag, 0)) for tag, it in calls.items() if it.get("outcome") == "ok"), reverse=True)
+    acknowledged = 0
+    for call in sorted(calls.values(), key=lambda it: it["began"]):
+        while endings and endings[-1][0] < call["began"]:
+            acknowledged = max(acknowledged, endings.pop()[1])
+        yield from ((name, call) for name, holds in rules(call, views, places, acknowledged) if not holds)
+
+
+def rules(call, views, places, acknowledged):
+    """`acknowledged` is the last entry whose commit had returned when the call began."""
+    kind, outcome, place = call["kind"], call.get("outcome", "unknown"), places.get(call["tag"])
+    seen = [call[name] for name in ("view", "second") if name in call]
+    for view in seen:
+        yield "rows are committed", view == views.get(view[0])
+        yield "rows are fresh", view[0] >= acknowledged
+    if kind not in ("transfer", "checked", "fenced") or outcome not in ("ok", "unknown"):
+        yield "a failure changes nothing", place is None
+    elif outcome == "ok":
+        yield "a commit has its rowid and count", (call["rowid"], call["count"]) == (place, 2)
+        yield "the lock's holder sees all earlier commits", all(view[0] + 1 == place for view in seen)
+    yield "only a constraint is violated", outcome != ("ok" if kind == "undone" else "violated") or kind == "violate"
+    if kind in ("violate", "count") and outcome in ("ok", "violated"):
+        number, tag = call["asked"]
+        if outcome == "violated" or call.get("count"):
+            yield "an error or a count comes from a committed entry", places.get(tag) == number
+        else:
+            yield "an acknowledged entry is found", places.get(tag) != number or number > acknowledged
+
+
+@pytest.fixture
+def bank(tmp_path):
+    if reason := why_no_slow_links():
+        pytest.skip(reason)
+    with ExitStack() as stack:
+        yield Bank(tmp_path, stack)
+
+
+def test_each_fault_once(bank):
+    bank.open()
+    for fault in ("doomed", "doomed", "fence", "kill", "cut", "full"):
+        bank.round(fault, 2 * EARLY + ORDINARY)
+    bank.check()
+
+
+@pytest.mark.long
+def test_healthy_hosts_lose_at_most_two_transactions_in_36_failovers(bank):
+    """The extension is left out, because it does not let a replay go first, with or without the setting."""
+    bank.open()
+    for fault in 18 * ["kill", "cut"]:
+        bank.round(fault, 2 * EARLY + bank.rng.choice([EARLY, ["plain", "plain"]]))
+    assert len(bank.check()) <= 2
+
+
+@pytest.mark.long
+def test_each_fault_in_each_mix(bank):
+    bank.open()
+    for fault in 4 * ["doomed", "fence", "full", "kill", "cut"]:
+        bank.round(fault)
+    bank.check()
+
+
+@pytest.mark.long
+@pytest.mark.release(since="0.8")
+@pytest.mark.skipif(not EARLIER, reason="CLUSTER_EARLIER_LIBRARY names no earlier release")
+def test_with_a_member_of_an_earlier_release(bank):
+    bank.open(old_hosts=[1])
+    for fault in 2 * ["fence", "kill", "kill", "cut"]:
+        bank.round(fault)
+    bank.check()
