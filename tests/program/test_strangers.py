@@ -220,37 +220,125 @@ def test_a_directory_without_an_id_and_a_plain_list_trust_the_address(scene, tmp
     assert "blog post" in output(shutil.copy(scene.shop / "cluster.yaml", scene.shop / "other.yaml"), "app.db", READ)
 
 
-@pytest.mark.parametrize("fault", ["damaged", pytest.param("Permission denied", marks=pytest.mark.needs("root"))])
-def test_an_unreadable_id_is_no_reason_to_trust_the_address(scene, tmp_path, fault):
+# Root without these rights is another user to a directory that was given away.
+AS_GUEST = ["setpriv", "--bounding-set=-dac_override,-dac_read_search,-fowner,-chown"]
+ANOTHER_USER = pytest.param("another user", marks=pytest.mark.needs("root"))
+
+
+def give_away(directory):
+    os.chmod(directory, 0o700)
+    os.chown(directory, 65533, 65533)
+
+
+def damage_id():
+    for path in Path("shop").glob("cluster-id*"):
+        path.write_text("")
+
+
+def describe(name, directory, address, pinned=None):
+    """Writes a marker and a configuration file, and returns the arguments that name each."""
+    keys = f'dir = "{os.path.abspath(directory)}"\naddress = "{address}"\n'
+    Path(name).write_text(f"dqlitepy marker 1\ndatabase = app.db\n{keys}" + f"cluster_id = {pinned}\n" * bool(pinned) + "end\n")
+    Path(f"{name}.toml").write_text(keys + f'cluster-id = "{pinned}"\n' * bool(pinned))
+    return [name], ["--config", f"{name}.toml"]
+
+
+@pytest.mark.parametrize("fault", ["damaged", "never started", ANOTHER_USER])
+def test_a_stranger_that_comes_first_is_refused_by_the_directory_or_a_pin(scene, tmp_path, fault):
     shop = shutil.copytree(scene.shop, tmp_path / "shop", ignore=shutil.ignore_patterns("cluster-id.copy"))
-    keys, own = f"dir = {shop}\naddress = {scene.address}\n", (shop / "cluster-id").read_text().split()[0]
-    (tmp_path / "marker").write_text(f"dqlitepy marker 1\n{keys}end\n")
-    (tmp_path / "pinned").write_text(f"dqlitepy marker 1\n{keys}cluster_id = {own}\nend\n")
-    (tmp_path / "shop.toml").write_text(f'dir = "{shop}"\naddress = "{scene.address}"\n')
-    if fault == "damaged":
-        (shop / "cluster-id").write_text("")
-    else:
-        shop.chmod(0o700)
-        os.chown(shop, 65533, 65533)
+    own = (shop / "cluster-id").read_text().split()[0]
 
     def status(*words):
-        limits = ["setpriv", "--bounding-set=-dac_override,-dac_read_search"] * (fault != "damaged")
         tls = ["--tls-secret", "secret"] * (scene.shop / "cluster.crt").exists()
-        done = subprocess.run([*limits, PROGRAM, "status", *tls, *words], capture_output=True, text=True, timeout=60)
+        command = [*AS_GUEST * (fault == "another user"), PROGRAM, "status", *tls, *words]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=60)
         assert done.returncode != 0, done.stdout
         return done.stdout + done.stderr
 
-    for words in ([tmp_path / "marker"], ["--config", tmp_path / "shop.toml"], [shop]):
-        assert re.search(f"cluster-id: .*{fault}", said := status(*words)), said
-    assert "not to the pinned cluster" in status(tmp_path / "pinned")
+    marker, configured = describe(tmp_path / "pinned", shop, scene.address, own)
+    if fault == "damaged":
+        (shop / "cluster-id").write_text("")
+        for words in (*describe(tmp_path / "marker", shop, scene.address), [shop]):
+            assert "cluster-id: it is damaged" in status(*words)
+    else:
+        (give_away if fault == "another user" else shutil.rmtree)(shop)
+        assert re.search("Permission denied|no file or directory", status(shop))
+        assert "not to the pinned cluster" in status(*configured)
+    assert "not to the pinned cluster" in status(*marker)
+
+
+# Like the shell, it runs each line of its input. Like a web server, it connects for each.
+WORKER = f"""
+import gc, sys, libdqlitepy as db
+keys = dict(dir="shop", address=sys.argv[2], timeout_ms=3000)
+{PRELUDE}
+for sql in sys.stdin:
+    try:
+        print(list(eval(sys.argv[1])), flush=True)
+    except Exception as error:
+        print(error, flush=True)
+    gc.collect()
+"""
+
+
+@pytest.mark.usefixtures("isolated")
+@pytest.mark.parametrize("moment", ["before the first start", "serving", "damaged id", "id damaged later", ANOTHER_USER])
+def test_a_process_refuses_a_stranger_that_comes_later(moment):
+    """Each process starts at `moment` and uses the shop. Then the blog takes the port."""
+    address, processes = free_address(), {}
+    marker, configured = describe("./marker", "shop", address)
+    lines = {way: [sys.executable, "-c", WORKER, INTERFACES[way], address] for way in ("open", "extension")}
+    for name, words in {"marker": marker, "file": configured, "directory": ["shop"]}.items():
+        if name != "directory" or moment not in ("before the first start", "another user"):
+            lines[f"backup-{name}"] = [PROGRAM, "backup", "--follow", *words, f"./backup-{name}"]
+            lines[f"shell-{name}"] = [PROGRAM, "--create", *words, "app.db"]
+            if moment != "before the first start":  # It needs the database.
+                lines[f"changes-{name}"] = [PROGRAM, "changes", "--initial", *words, "app.db"]
+
+    def start():
+        for way, line in lines.items():
+            with open(f"{way}.log", "w") as log:
+                command = AS_GUEST * (moment == "another user") + line
+                processes[way] = stack.enter_context(subprocess.Popen(command, 0, stdin=subprocess.PIPE, stdout=log, stderr=log))
+            stack.callback(processes[way].kill)
+
+    def said(way):
+        return Path(f"{way}.log").read_text()
+
+    def send(sql, is_done):
+        for process in processes.values():
+            with contextlib.suppress(BrokenPipeError):
+                process.stdin.write(f"{sql};\n".encode())
+        wait_until(lambda: all(map(is_done, lines)), 30, lambda: str({way: said(way) for way in lines if not is_done(way)}))
+
+    os.mkdir("shop")
+    with elected("shop"), contextlib.ExitStack() as stack:
+        if moment == "before the first start":
+            start()
+            wait_until(lambda: said("backup-marker") and Path("backup-file").exists(), 30)
+        with serving("shop", address):
+            fill("shop", "order")
+            if moment == "another user":
+                give_away("shop")
+            elif moment == "damaged id":
+                damage_id()
+            if not processes:
+                start()
+            send(READ, lambda way: any(Path(way).rglob("app.db*")) or "order" in said(way))
+        if moment == "id damaged later":
+            damage_id()
+        with serving("blog", address):
+            fill("blog", "blog post")
+            send(WRITE, lambda way: REFUSAL in said(way))
+            assert "stray" not in output("blog", "app.db", READ)
+            assert [way for way in lines if "blog post" in said(way)] == []
 
 
 @pytest.mark.usefixtures("isolated")
 def test_a_node_that_serves_is_reached_despite_a_damaged_id():
     with serving("shop", free_address()):
         fill("shop", "order")
-        for path in Path("shop").glob("cluster-id*"):
-            path.write_text("")
+        damage_id()
         assert "order" in output("shop", "app.db", READ)
 
 
@@ -276,7 +364,8 @@ def test_a_connection_that_outlives_its_node_waits_for_its_own_cluster(is_delete
 
 
 @pytest.mark.usefixtures("isolated")
-def test_a_running_backup_skips_the_stranger_and_follows_a_recovery():
+@pytest.mark.parametrize("named", ["shop", "{address},member=first"])
+def test_a_running_backup_skips_the_stranger_and_follows_a_recovery(named):
     def stored():
         Path("copy.db").unlink(missing_ok=True)
         if run("restore", "store", "--output", "copy.db").returncode == 0:
@@ -287,7 +376,7 @@ def test_a_running_backup_skips_the_stranger_and_follows_a_recovery():
     with contextlib.ExitStack() as stack:
         with serving("shop", address):
             fill("shop", "order")
-            stack.enter_context(running(log, "backup", "--follow", "shop", "store"))
+            stack.enter_context(running(log, "backup", "--follow", named.format(address=address), "store"))
             wait_until(lambda: stored() == ["order"], 30, log.read_text)
         with serving("blog", address):
             fill("blog", "post")

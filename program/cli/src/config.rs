@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf, absolute};
 use clap::{Arg, ArgAction, Args, Command};
 use dqlitepy_base::failure::{Failure, Result, file_failed, quoted};
 use dqlitepy_common::setting::{switch, with_home};
+use dqlitepy_connect::list;
 use dqlitepy_folder::protocol::DEFAULT_DIRECTORY;
 use dqlitepy_hrana::SqlOptions;
 use dqlitepy_supervisor::Run;
@@ -237,14 +238,13 @@ impl Settings {
 
     /// Returns the CLUSTER argument. It prefers the data directory, which knows the present members.
     pub(crate) fn cluster(&self) -> Option<String> {
-        // An unreadable directory is not skipped, because only its id tells this cluster from another at the same address.
-        let is_unused =
-            |dir: &String| dqlitepy::directory_cluster(dir).is_err_and(|it| it.kind() == dqlitepy::ErrorKind::Invalid);
-        let known = self.directory().filter(|dir| !is_unused(dir));
-        known
-            .or_else(|| self.get("cluster"))
-            .or_else(|| self.get("address"))
-            .or_else(|| self.directory())
+        let listed = self.get("cluster").or_else(|| self.get("address"));
+        match (self.directory(), listed) {
+            (Some(dir), Some(listed)) if matches!(list::stored(&dir), Ok(None)) => {
+                Some(list::identified(&listed, self.get("cluster-id").as_deref()))
+            }
+            (dir, listed) => dir.or(listed),
+        }
     }
 
     /// Sets the address, and replaces the former one's host in the other settings that name this host.

@@ -8,6 +8,7 @@ use dqlitepy_base::failure::{Failure, Result};
 
 use super::arguments::Connect;
 use super::certificate::choose_certificate;
+use super::list;
 use super::marker::Marker;
 use super::session::Connection;
 
@@ -25,7 +26,11 @@ pub fn prepare(cluster: &str, options: &Connect) -> Result<String> {
     let path = &*dqlitepy_folder::data_directory(Path::new(cluster));
     let (addresses, dir) = if path.exists() {
         let dir = if path.is_dir() { Some(path) } else { path.parent() };
-        (dqlitepy::directory_cluster(path)?, dir)
+        let stored = dqlitepy::directory_cluster(path)?;
+        match dir.is_some_and(|it| it.join("info.yaml").exists()) {
+            true => (list::identified(&stored, None), dir),
+            false => (stored, dir),
+        }
     } else if cluster.contains("://") {
         return Err(Failure::new(format!(
             "{cluster} is a URL. What to do: write a member's address as host:port, as in its --address"

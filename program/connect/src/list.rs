@@ -1,4 +1,30 @@
-//! Takes apart the list that `prepare` returns. Besides addresses, it has entries with `=` that identify the cluster.
+//! Builds and takes apart the list that `prepare` returns. Besides addresses, it has entries with `=` that identify the cluster.
+
+use std::fs::File;
+use std::io::ErrorKind::PermissionDenied;
+use std::path::Path;
+
+use dqlitepy::ErrorKind;
+use dqlitepy_base::failure::Result;
+
+/// Returns the list of the directory that a marker or a configuration file names. Returns None if that file's addresses have to do,
+/// because the node has never started here, or belongs to another user.
+pub fn stored(dir: &str) -> Result<Option<String>> {
+    let is_private = || File::open(Path::new(dir).join("cluster-id")).is_err_and(|it| it.kind() == PermissionDenied);
+    match dqlitepy::directory_cluster(dir) {
+        Err(error) if error.kind() == ErrorKind::Invalid || is_private() => Ok(None),
+        list => Ok(Some(list?)),
+    }
+}
+
+/// Completes a directory's list. Without any id, the process stays with the first cluster that it uses.
+pub fn identified(list: &str, pinned: Option<&str>) -> String {
+    match pinned {
+        Some(id) => format!("{list},cluster_id={id}"),
+        None if list.contains('=') => list.to_owned(),
+        None => format!("{list},member=first"),
+    }
+}
 
 fn entries(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(str::trim).filter(|entry| !entry.is_empty())

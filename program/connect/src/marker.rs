@@ -6,7 +6,6 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use aliases::Target;
-use dqlitepy::ErrorKind;
 use dqlitepy_base::failure::{Failure, Result, file_failed};
 use dqlitepy_common::{aliases, marker as format};
 use format::{CONVERTED_AT, LONGEST, PREFIX, VERSION, WRITTEN_AT};
@@ -41,12 +40,10 @@ impl Marker {
     /// Prepares connections as `crate::prepare` does. A certificate in `options` takes precedence over the marker's.
     pub fn prepare(&self, options: &Connect) -> Result<String> {
         let addresses: Vec<&str> = ["address", "cluster"].iter().filter_map(|key| self.get(key)).collect();
-        let stored = match self.file("dir").map(dqlitepy::directory_cluster) {
-            // `Invalid` means that the node has never started.
-            Some(Err(error)) if error.kind() != ErrorKind::Invalid && self.get("cluster_id").is_none() => {
-                return Err(error.into());
-            }
-            stored => stored.and_then(|it| it.ok()),
+        let (dir, pinned) = (self.file("dir"), self.get("cluster_id"));
+        let stored = match dir.as_deref().map_or(Ok(None), list::stored) {
+            Err(_) if pinned.is_some() => None,
+            stored => stored?,
         };
         let addresses = list::with_addresses(&stored.unwrap_or_default(), &addresses);
         let mut options = options.clone();
@@ -54,9 +51,11 @@ impl Marker {
             [options.cert, options.ca] = ["tls_cert", "tls_ca"].map(|key| self.file(key));
             options.key = self.file("tls_key").map(Into::into);
         }
-        choose_certificate(&options, self.file("dir").as_deref().map(Path::new), &addresses)?;
-        let pin = self.get("cluster_id").map(|id| format!(",cluster_id={id}"));
-        Ok(addresses + &pin.unwrap_or_default())
+        choose_certificate(&options, dir.as_deref().map(Path::new), &addresses)?;
+        Ok(match (dir, pinned) {
+            (None, None) => addresses,
+            _ => list::identified(&addresses, pinned),
+        })
     }
 
     pub fn get(&self, wanted: &str) -> Option<&str> {

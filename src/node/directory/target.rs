@@ -55,6 +55,11 @@ fn check_id_is_readable(dir: &Path) -> Result<()> {
     )))
 }
 
+/// Returns true also if that file is damaged.
+pub(crate) fn has_id_file(dir: &Path) -> bool {
+    dir.join(files::CLUSTER_ID).exists()
+}
+
 /// Returns None if the directory has no cluster id, like a new one or one of go-dqlite.
 pub(crate) fn membership(dir: &Path) -> Option<Membership> {
     Some(Membership {
@@ -63,11 +68,13 @@ pub(crate) fn membership(dir: &Path) -> Option<Membership> {
     })
 }
 
-/// Follows the directory's cluster. The last one stays if the directory is deleted, or its disk hangs.
+/// Follows the directory's cluster. The last one stays if the directory is deleted, or its disk hangs. A process that cannot
+/// learn the id, such as another user's, stays with the first cluster that it uses.
 pub(crate) fn follow(dir: &Path) -> Expected {
     let last = Mutex::new((membership(dir), Instant::now()));
+    let key = dir.to_string_lossy().into_owned();
     let (dir, disk) = (dir.to_owned(), DiskProbe::default());
-    Expected::Current(Arc::new(move || {
+    let stored = Box::new(Expected::Current(Arc::new(move || {
         let (known, read_at) = *last.lock();
         if known.is_some() && read_at.elapsed() < FRESH {
             return known;
@@ -77,7 +84,8 @@ pub(crate) fn follow(dir: &Path) -> Expected {
         let mut last = last.lock();
         *last = (found.or(last.0), Instant::now());
         last.0
-    }))
+    })));
+    Expected::OrFirst { stored, key }
 }
 
 /// Returns true if the node at `address` proves that its cluster is unrelated to that of `dir`, even by a recovery. Node ids cannot

@@ -49,6 +49,7 @@ pub(crate) struct SharedNode {
 struct Stored {
     read_at: Instant,
     members: Vec<Entry>,
+    has_id_file: bool,
     membership: Option<Membership>,
 }
 
@@ -56,6 +57,7 @@ impl Stored {
     fn read(dir: &Path) -> Self {
         Self {
             members: files::load_cluster(dir),
+            has_id_file: target::has_id_file(dir),
             membership: target::membership(dir),
             read_at: Instant::now(),
         }
@@ -115,15 +117,28 @@ impl SharedNode {
         self.keeper.node.instance().filter(|it| it.check().is_ok())
     }
 
+    /// Returns the cluster to accept while another process runs the node. Damage to the directory's id must not admit all others.
+    fn expected(self: &Arc<Self>) -> Expected {
+        let first = self.stored.lock().clone();
+        if first.has_id_file && first.membership.is_none() && !self.is_in_process() {
+            return target::follow(&self.config.dir);
+        }
+        let (node, last) = (Arc::clone(self), Mutex::new(first.membership));
+        Expected::Current(Arc::new(move || {
+            let stored = (!node.is_in_process()).then(|| node.stored())?;
+            let mut last = last.lock();
+            *last = stored.membership.or(last.filter(|_| stored.has_id_file));
+            *last
+        }))
+    }
+
     /// Creates a connector that stays valid when the node moves.
     pub(super) fn connector(self: &Arc<Self>, metrics: Arc<Metrics>) -> Connector {
-        let node = Arc::clone(self);
-        let membership = move || (!node.is_in_process()).then(|| node.stored().membership)?;
         // A start that does not wait may have returned before it could compare the ids.
         let options = &self.config.options;
         Connector::counted(Some(Arc::<Self>::clone(self)), Vec::new(), metrics)
             .pinned(options.cluster_id.filter(|_| !options.awaits_members))
-            .expecting(Expected::Current(Arc::new(membership)))
+            .expecting(self.expected())
             .secured(self.config.tls.clone())
             .with_host_node(Some(self.me.address.clone()))
     }

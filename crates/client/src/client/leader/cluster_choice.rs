@@ -12,7 +12,7 @@ use crate::client::connection::cluster_id::{ClusterId, Identity};
 use crate::client::connection::queries::Member;
 use crate::client::connection::stall::is_stalled;
 use crate::client::leader::dialer::Dialer;
-use crate::client::leader::expected::{Expected, Membership, OTHER_CLUSTER};
+use crate::client::leader::expected::{Expected, FIRST, Membership, OTHER_CLUSTER};
 use crate::client::leader::introduction::Introduction;
 use crate::client::leader::survey::{Report, Survey, survey};
 use crate::error::{Error, Result};
@@ -30,12 +30,16 @@ const VOTE: Duration = Duration::from_secs(1);
 const REMEMBER: Duration = Duration::from_secs(10);
 
 /// Splits a client's comma-separated address list into the addresses, its `cluster_id=` entry and its `member=` entry.
-pub(super) fn parse_list(csv: &str) -> Result<(Vec<Address>, Option<ClusterId>, Option<Membership>)> {
+pub(super) fn parse_list(csv: &str) -> Result<(Vec<Address>, Option<ClusterId>, Expected)> {
     let (mut entries, mut pinned, mut expected) = (Vec::new(), None, None);
+    let mut keeps_first = false;
     for entry in csv.split(',') {
         let contradicts = if let Some(id) = entry.trim().strip_prefix(PIN) {
             let id = ClusterId::parse(id)?;
             pinned.replace(id).is_some_and(|other| other != id)
+        } else if entry.trim() == FIRST {
+            keeps_first = true;
+            false
         } else if let Some(member) = Membership::parse(entry).transpose()? {
             expected
                 .replace(member)
@@ -49,6 +53,13 @@ pub(super) fn parse_list(csv: &str) -> Result<(Vec<Address>, Option<ClusterId>, 
         }
         // Messages count the entries.
         entries.push("");
+    }
+    let mut expected = Expected::Fixed(expected);
+    if keeps_first {
+        expected = Expected::OrFirst {
+            stored: Box::new(expected),
+            key: entries.concat(),
+        };
     }
     Ok((parse_csv(&entries.join(","))?, pinned, expected))
 }

@@ -68,10 +68,8 @@ impl Connector {
 
     /// Creates a connector from a comma-separated address list. An entry `cluster_id=` or `member=` restricts it to a cluster.
     pub fn of_list(csv: &str) -> Result<Self> {
-        let (addresses, pinned, member) = parse_list(csv)?;
-        Ok(Self::new(None, addresses)
-            .pinned(pinned)
-            .expecting(Expected::Fixed(member)))
+        let (addresses, pinned, expected) = parse_list(csv)?;
+        Ok(Self::new(None, addresses).pinned(pinned).expecting(expected))
     }
 
     /// Makes the connector accept only a leader of the cluster `id`.

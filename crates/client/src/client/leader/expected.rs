@@ -3,11 +3,21 @@
 //! Unlike a pinned id, the user has not asked for this check. So it accepts all that the directory's cluster can become: the
 //! result of a recovery, and a cluster whose running members report no id.
 
+use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
+
 use crate::client::connection::cluster_id::{ClusterId, Identity};
 use crate::error::{Error, Kind, Result};
+use crate::fork::PerProcess;
+
+/// The entry of a client's address list for a directory whose ids are unknown.
+pub(super) const FIRST: &str = "member=first";
+
+/// The last leader for each key of `Expected::OrFirst`. It outlives the connectors, because a program may open one for each request.
+static MET: PerProcess<Mutex<HashMap<String, Membership>>> = PerProcess::new();
 
 /// A node and its cluster. It displays as an entry of a client's address list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +47,11 @@ pub enum Expected {
     Fixed(Option<Membership>),
     /// Asks the directory, whose node may join a cluster at any time.
     Current(Arc<dyn Fn() -> Option<Membership> + Send + Sync>),
+    /// While `stored` has no ids, expects the first cluster that this process has used under `key`.
+    OrFirst {
+        stored: Box<Expected>,
+        key: String,
+    },
 }
 
 impl Expected {
@@ -44,6 +59,14 @@ impl Expected {
         match self {
             Self::Fixed(membership) => *membership,
             Self::Current(read) => read(),
+            Self::OrFirst { stored, key } => stored.get().or_else(|| MET.get().lock().get(key).copied()),
+        }
+    }
+
+    /// Records a leader that has passed all checks.
+    pub(super) fn note_leader(&self, leader: Membership) {
+        if let Self::OrFirst { key, .. } = self {
+            MET.get().lock().insert(key.clone(), leader);
         }
     }
 
@@ -58,15 +81,25 @@ impl Expected {
         if node.id == cluster || is_successor {
             return Ok(());
         }
-        // The search for the leader continues only if the expectation can change.
-        let kind = match self {
-            Self::Fixed(_) => Kind::Misuse,
-            Self::Current(_) => Kind::Internal,
+        let advice = match self {
+            Self::OrFirst { stored, .. } if stored.get().is_none() => {
+                ", which this process has used so far. If you have replaced that cluster, restart the process"
+            }
+            _ => "",
         };
         Err(Error::new(
-            kind,
-            format!("{OTHER_CLUSTER}: its id is {}, not {cluster}", node.id),
+            self.kind_of_refusal(),
+            format!("{OTHER_CLUSTER}: its id is {}, not {cluster}{advice}", node.id),
         ))
+    }
+
+    /// The search for the leader continues only if the expectation can change.
+    fn kind_of_refusal(&self) -> Kind {
+        match self {
+            Self::Fixed(_) => Kind::Misuse,
+            Self::Current(_) => Kind::Internal,
+            Self::OrFirst { stored, .. } => stored.kind_of_refusal(),
+        }
     }
 }
 

@@ -9,6 +9,7 @@ use crate::client::connection::{Broken, Conn};
 use crate::client::leader::cluster_choice::ClusterChoice;
 use crate::client::leader::contacts::{Roster, belongs};
 use crate::client::leader::dialer::Dialer;
+use crate::client::leader::expected::Membership;
 use crate::client::leader::introduction::{Introduction, introduce};
 use crate::error::{Error, Result};
 use crate::wire::Request;
@@ -140,6 +141,10 @@ impl Inquirer {
         self.check_ours(&members, address, node)?;
         if let Some(identity) = &node.identity {
             contacts.forget_predecessors(identity);
+            self.choice.expected.note_leader(Membership {
+                node: members.iter().find(|it| it.address == address).map_or(0, |it| it.id),
+                cluster: identity.id,
+            });
         }
         let cluster = node.cluster_id().filter(|_| contacts.is_client);
         Ok(Found {
