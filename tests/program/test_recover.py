@@ -40,7 +40,8 @@ def test_writes_that_only_the_store_has_come_back(folder: Folder, tmp_path: Path
         assert "look there first: add --backup STORE" in ok("recover", survivor.dir, "--dry-run")
         for member in cluster[1], survivor:
             plan = json.loads(ok("recover", member.dir, "--dry-run", "--json", "--backup", folder.name))
-            assert plan["backup_is_newer"] == (member is survivor)
+            assert plan["backup_is_newer"] is (True if member is survivor else None)
+        assert "may still lack some" in ok("recover", cluster[1].dir, "--dry-run", "--backup", folder.name)
         advice = ok("recover", survivor.dir, "--yes", "--backup", folder.name)
         assert "dqlitepy serve" not in advice
         survivor.serve()

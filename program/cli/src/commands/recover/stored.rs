@@ -12,9 +12,13 @@ use crate::commands::directory_report::Directory;
 pub(super) enum Stored {
     /// The user has named no store.
     Unknown,
-    NotNewer,
+    /// The store has no database of this cluster.
+    Empty,
     /// Holds the time of the newest stored state, and the command that restores it.
     Newer(String, String),
+    /// The same for a log that reaches the stored index. That proves nothing: a deposed leader or a diverged copy has other
+    /// entries there, and backups record no terms.
+    Undecided(String, String),
 }
 
 impl Stored {
@@ -32,21 +36,27 @@ impl Stored {
             &*store,
             &roster::choose(&*store, &Owners::load(&*store)?, Some(cluster))?,
         )?;
-        Ok(match newest.databases.iter().map(|it| it.time).max() {
-            Some(time) if newest.index > Some(base.last_index) => Self::Newer(
-                time.to_string(),
-                format!(
-                    "dqlitepy restore {} {} --from-cluster {cluster}",
-                    quoted(&base.path),
-                    quoted(store.name())
-                ),
-            ),
-            _ => Self::NotNewer,
+        let Some(time) = newest.databases.iter().map(|it| it.time).max() else {
+            return Ok(Self::Empty);
+        };
+        let command = format!(
+            "dqlitepy restore {} {} --from-cluster {cluster}",
+            quoted(&base.path),
+            quoted(store.name())
+        );
+        Ok(match newest.index {
+            // The highest value stands for a state without an index.
+            Some(index) if index > base.last_index && index != u64::MAX => Self::Newer(time.to_string(), command),
+            _ => Self::Undecided(time.to_string(), command),
         })
     }
 
     pub(super) fn is_newer(&self) -> Option<bool> {
-        (!matches!(self, Self::Unknown)).then_some(matches!(self, Self::Newer(..)))
+        match self {
+            Self::Unknown | Self::Undecided(..) => None,
+            Self::Empty => Some(false),
+            Self::Newer(..) => Some(true),
+        }
     }
 
     /// What the user has to know before the recovery.
@@ -56,7 +66,10 @@ impl Stored {
                 "A backup may have newer writes than this log. If there is one, look there first: add --backup STORE."
                     .to_owned()
             }
-            Self::NotNewer => "The backup has no later entry than this log.".to_owned(),
+            Self::Empty => "The backup has no database of this cluster.".to_owned(),
+            Self::Undecided(time, _) => format!(
+                "The backup has writes up to {time}. This log may still lack some, if its node was cut off from the others before then."
+            ),
             Self::Newer(time, _) => format!(
                 "The backup is newer than this log: it has writes up to {time}. Restore it after the recovery, before any user writes."
             ),
@@ -67,11 +80,14 @@ impl Stored {
     pub(super) fn next_step(&self) -> String {
         match self {
             Self::Unknown => {
-                "If there is a backup, keep the users away until `dqlitepy status --check --backup STORE` has \
-                              shown whether it has newer writes.\n"
+                "If there is a backup, run `dqlitepy status --check --backup STORE` and look for the newest writes in the data, \
+                 before users write.\n"
                     .to_owned()
             }
-            Self::NotNewer => String::new(),
+            Self::Empty => String::new(),
+            Self::Undecided(time, command) => format!(
+                "Before users write, check that the data has the last writes up to {time}. Only if it lacks them, run:\n  {command}\n"
+            ),
             Self::Newer(_, command) => {
                 format!("Keep the users away until you have restored the backup's newer writes:\n  {command}\n")
             }
