@@ -92,6 +92,68 @@ def test_a_node_without_room_keeps_what_a_shortened_segment_still_has(tmp_path, 
         assert stored() >= before > 1
 
 
+def test_a_segment_that_is_moved_back_after_its_replacement_is_a_fault(tmp_path):
+    with Hosts(tmp_path, 1) as hosts:
+        begin(hosts)
+        moved = [file.rename(tmp_path / file.name) for file in list(hosts[1].dir.glob("open-[1-9]*"))]
+        hosts.wait_for_check()
+        hosts.write()
+        for file in moved:
+            file.rename(hosts[1].dir / file.name)
+        hosts.fails("open-1 was put back")
+        remove(hosts[1], "open-1")
+        hosts.wait_for_check()
+        hosts.write()
+        hosts.launch()
+        hosts.verify()
+
+
+@pytest.mark.parametrize("files", ["0*", "snapshot-*"])
+def test_no_write_is_acknowledged_after_finished_files_were_deleted(tmp_path, preload, files):
+    with Hosts(tmp_path, 1) as hosts:
+        begin(hosts, preload)
+        if files == "snapshot-*":
+            remove(hosts[1], "0*")
+            hosts.wait_for_check()
+            hosts[1].wait_for_log("stored its databases again")
+            hosts.launch()
+        hosts.write()
+        fault = fail(hosts[1], "write tmp-*", errno.ENOSPC)
+        remove(hosts[1], files)
+        with pytest.raises(libdqlitepy.Error):
+            hosts.write()
+        hosts.verify()
+        fault.unlink()
+        hosts.wait_for_check()
+        hosts.launch()
+        hosts.verify()
+
+
+def test_a_restart_after_a_passing_check_still_requires_tls(tmp_path):
+    with Cluster(tmp_path, 1, node=Server) as cluster:
+        host, name = cluster[1], support.host_and_port(cluster.list)[0]
+        ok("certs", tmp_path / "certs", name)
+        shutil.copytree(tmp_path / "certs" / name, host.dir, dirs_exist_ok=True)
+        host.serve()
+        host.wait_for_log(" serves ")
+        remove(host, "tls-only")
+        ok("status", "--check", host.dir)
+        host.kill()
+        host.serve()
+        ok("--create", host.dir, "app.db", "CREATE TABLE t(a)")
+        # A plain connection would show nothing, because a node on loopback admits its own user.
+        assert "accepts connections without" not in host.log() and (host.dir / "tls-only").exists()
+
+
+def test_a_deleted_private_key_is_a_fault(tmp_path):
+    with Hosts(tmp_path, 1) as hosts:
+        hosts[1].dir.mkdir(exist_ok=True)
+        (hosts[1].dir / "private.key").write_text("5" * 32)
+        begin(hosts)
+        remove(hosts[1], "private.key")
+        hosts.fails("private.key is missing", "--private")
+
+
 def test_idle_members_replace_their_lost_files(tmp_path):
     with Hosts(tmp_path, 3) as hosts:
         begin(hosts)

@@ -113,6 +113,9 @@ extern "C" fn glue_queue_take_ended(log: &Log, status: &mut c_int) -> *mut c_voi
 extern "C" fn glue_queue_next_step(log: &Log) -> NextStep {
     with_queue(log, |queue| {
         let mut step = NextStep::default();
+        if queue.wants_to_write() {
+            log.running.notice_removals();
+        }
         queue.refuses_commands = log.store.refuses_commands();
         match queue.next_step() {
             None => {}

@@ -6,6 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::Mutex;
+use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
+use rustix::io::Errno;
 
 use crate::fork::PerProcess;
 use crate::raft_log::{Disk, LogStore};
@@ -22,6 +24,8 @@ pub(crate) struct RunningLog {
     /// What the node has last written to the file `starts`. The lock is held during that write.
     pub(in crate::engine) starts: Mutex<Option<Vec<u8>>>,
     has_written: AtomicBool,
+    /// The directory's change time before the last write.
+    changed: Mutex<Option<(i64, u32)>>,
 }
 
 impl RunningLog {
@@ -33,6 +37,7 @@ impl RunningLog {
             pages: OnceLock::new(),
             starts: Mutex::new(None),
             has_written: AtomicBool::new(false),
+            changed: Mutex::new(None),
         });
         let mut logs = LOGS.get().lock();
         logs.retain(|it| it.strong_count() > 0);
@@ -57,6 +62,22 @@ impl RunningLog {
     /// Wakes the thread that watches the files.
     pub(crate) fn wake(&self) {
         self.pages.get().and_then(Weak::upgrade).inspect(|pages| pages.wake());
+    }
+
+    /// Updates `LogStore::has_lost_files` before a write. Makes one system call while the directory's names stay the same.
+    pub(super) fn notice_removals(&self) {
+        let examine = |path: &Path, wanted| statx(CWD, path, AtFlags::STATX_DONT_SYNC, wanted);
+        let changed = examine(&self.dir, StatxFlags::CTIME)
+            .ok()
+            .map(|it| (it.stx_ctime.tv_sec, it.stx_ctime.tv_nsec));
+        if self.store.has_lost_files() || std::mem::replace(&mut *self.changed.lock(), changed) == changed {
+            return;
+        }
+        let is_gone = |name: &str| matches!(examine(&self.dir.join(name), StatxFlags::empty()), Err(Errno::NOENT));
+        if self.store.any_recent_file(is_gone) && self.may_change().is_ok() {
+            // The event loop may wait for the disk here, but only after another program's removal. An error proves no loss.
+            let _ = self.store.survey(&*self.disk, || self.disk.list());
+        }
     }
 
     pub(super) fn note_write(&self) {

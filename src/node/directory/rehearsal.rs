@@ -13,7 +13,6 @@ use super::reading::Reading;
 use crate::engine::doubt_files;
 use crate::engine::log_store::running::RunningLog;
 use crate::error::{Error, Result};
-use crate::listener::Private;
 use crate::log;
 use crate::pages::PAGE_SIZE;
 use crate::raft_log::manifest::MANIFEST;
@@ -22,13 +21,19 @@ use crate::raft_log::names::{Kind, MARK, PAGES, kind_of};
 /// Fails if the next start would fail, lose data, or keep the member from voting.
 pub(crate) fn start(dir: &Path) -> Result<()> {
     let failed = |what: &dyn std::fmt::Display| Error::internal(format!("{}: {what}", dir.display()));
-    check_rights(dir)?;
+    let names = files::list(dir)?;
+    check_rights(dir, &names)?;
     let log = RunningLog::of(dir).ok_or_else(|| failed(&"the node is stopping"))?;
     log.may_change().map_err(|error| failed(&error))?;
     if let Some(damage) = lost_data(dir, &log).map_err(|error| failed(&error))? {
         log.wake();
         return Err(failed(&format!(
             "{damage}. Do not stop the node, which is storing its databases again"
+        )));
+    }
+    if let Some(name) = log.store.returned_segment(&names).map_err(|error| failed(&error))? {
+        return Err(failed(&format!(
+            "{name} was put back after the node had replaced it. Move it out of the directory"
         )));
     }
     restore_records(dir, &log).map_err(|error| failed(&error))?;
@@ -39,7 +44,6 @@ pub(crate) fn start(dir: &Path) -> Result<()> {
     files::load_info(dir)?.ok_or_else(|| failed(&format!("{INFO} is missing")))?;
     files::load_join(dir)?;
     files::read_checked(dir, CLUSTER_ID)?;
-    Private::read_key(dir)?;
     match log.pages.get().and_then(Weak::upgrade) {
         Some(pages) if pages.check_page_file().is_err() => Err(failed(&format!(
             "{PAGES} is missing or cut off. If this lasts, back up the databases, and then give the member an empty directory"
@@ -49,13 +53,13 @@ pub(crate) fn start(dir: &Path) -> Result<()> {
 }
 
 /// A running node has its files open or has read them, so it does not notice a new owner or mode.
-fn check_rights(dir: &Path) -> Result<()> {
+fn check_rights(dir: &Path, names: &[String]) -> Result<()> {
     let (read, write) = (Access::READ_OK, Access::READ_OK | Access::WRITE_OK);
-    for name in [String::new()].into_iter().chain(files::list(dir)?) {
-        let access = match kind_of(&name) {
+    for name in [""].into_iter().chain(names.iter().map(String::as_str)) {
+        let access = match kind_of(name) {
             Some(Kind::ClosedSegment { .. } | Kind::Snapshot(_)) => read,
             Some(Kind::Vote | Kind::OpenSegment(_)) => write,
-            None if ["", LOCK, PAGES, MANIFEST].contains(&name.as_str()) => write,
+            None if ["", LOCK, PAGES, MANIFEST].contains(&name) => write,
             Some(Kind::Draft) | None => continue,
         };
         let path = dir.join(name);

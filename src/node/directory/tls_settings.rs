@@ -223,6 +223,16 @@ fn is_undecided(dir: &Path) -> Result<bool> {
     Ok(true)
 }
 
+/// Writes the lost mark of a running node that requires TLS. Without a mark the next start would accept plain connections.
+pub(crate) fn restore_mark(dir: &Path) -> Result<()> {
+    if TLS_OPTIONAL.is_in(dir) {
+        return Ok(());
+    }
+    TLS_ONLY
+        .replace(&TLS_OPTIONAL, dir)
+        .map_err(|error| Error::internal(format!("writing {}: {error}", text(dir, TLS_ONLY.name))))
+}
+
 fn remember(mark: &Mark, other: &Mark, dir: &Path) {
     if let Err(error) = mark.replace(other, dir) {
         log::warn(format_args!(

@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::error::Result;
+use crate::error::{Error, Result};
+use crate::listener::Private;
 use crate::net::{self, Address};
 use crate::node::config::{Config, Pools};
 use crate::node::directory::{rehearsal, tls_settings};
@@ -30,6 +31,7 @@ pub(super) struct StartCheck {
     dir: PathBuf,
     tls: Option<Arc<Tls>>,
     is_volatile: bool,
+    had_private_key: bool,
     /// The checks without and with a test write. Backups and status pages ask often, and must not keep an idle disk busy.
     checks: [Check; 2],
 }
@@ -48,6 +50,7 @@ impl StartCheck {
             cluster: config.cluster.iter().map(ToString::to_string).collect(),
             settings: config.shared_settings(),
             is_volatile: rehearsal::is_volatile(&dir),
+            had_private_key: matches!(Private::read_key(&dir), Ok(Some(_))),
             dir,
             tls: config.tls.clone(),
             checks: Default::default(),
@@ -78,10 +81,26 @@ impl StartCheck {
     fn run(&self, others: Vec<Address>, writes: bool) {
         let (began, check) = (Instant::now(), &self.checks[usize::from(writes)]);
         let checked = rehearsal::start(&self.dir)
+            .and_then(|()| self.check_access())
             .and_then(|()| self.check_certificates(others))
             .and_then(|()| if writes { rehearsal::write(&self.dir) } else { Ok(()) });
         *check.last.lock() = (Some(began), checked.err().map(|it| it.message().to_owned()));
         check.is_running.store(false, Ordering::Release);
+    }
+
+    /// The next start must not admit those whom the node refuses now.
+    fn check_access(&self) -> Result<()> {
+        if Private::read_key(&self.dir)?.is_none() && self.had_private_key {
+            return Err(Error::internal(format!(
+                "{}: private.key is missing, so the next start would serve every user of this host. Give `dqlitepy run` \
+                 the option --private for that start",
+                self.dir.display()
+            )));
+        }
+        match &self.tls {
+            Some(tls) if !tls.accepts_plain() => tls_settings::restore_mark(&self.dir),
+            _ => Ok(()),
+        }
     }
 
     fn check_certificates(&self, others: Vec<Address>) -> Result<()> {

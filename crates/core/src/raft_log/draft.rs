@@ -62,8 +62,7 @@ impl LogStore {
             fill(&mut draft)?;
             sync_file(&*draft.file, "sync_new_file")?;
             draft.check()?;
-            self.note_size(name, draft.size);
-            self.disk.rename(&temporary, name)
+            self.name_file(&temporary, name, draft.size)
         };
         write().inspect_err(|_| drop(self.disk.remove(&temporary)))?;
         self.sync_names("sync_new_name")

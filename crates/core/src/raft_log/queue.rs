@@ -160,6 +160,11 @@ impl<A: Append> Queue<A> {
         self.next_index
     }
 
+    /// Returns false if the next step cannot be a write.
+    pub fn wants_to_write(&self) -> bool {
+        self.write.is_none() && !self.waiting.is_empty()
+    }
+
     pub fn append(&mut self, append: A) -> Result<(), ErrorKind> {
         if self.is_refusing || self.has_failed || self.phase != Phase::Open {
             return Err(ErrorKind::ResourceBusy);

@@ -3,14 +3,14 @@
 //! The survey gets each segment's range from its name or the recorder, and compares sizes instead of checksums. So its cost grows
 //! with the number of files, and not with their bytes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
 use super::LogStore;
-use super::disk::{Files, if_found};
+use super::disk::{Access, Files, if_found};
 use super::manifest::{Manifest, VOTE_FILES};
 use super::names::{self, Kind};
 use super::survey::log::Segment;
@@ -23,6 +23,8 @@ pub(super) struct Watch {
     sizes: Mutex<BTreeMap<String, u64>>,
     /// Jobs hold the read lock while the files are in a state that a survey could take for damage.
     changing: RwLock<()>,
+    /// The counter of the newest open segment that has given up its name.
+    finished: AtomicU64,
     has_lost_files: AtomicBool,
     needs_entries: AtomicBool,
 }
@@ -32,12 +34,43 @@ impl LogStore {
         self.watch.changing.read()
     }
 
-    pub(super) fn note_size(&self, name: &str, size: u64) {
+    /// Gives a complete file its final name.
+    pub(super) fn name_file(&self, from: &str, to: &str, size: u64) -> io::Result<()> {
+        self.watch.sizes.lock().remove(to);
+        self.disk.rename(from, to).map(|()| self.note_size(to, size))
+    }
+
+    /// Removes a closed segment or a snapshot's file, which `any_recent_file` must not miss then.
+    pub(super) fn remove_file(&self, name: &str) -> io::Result<()> {
+        self.watch.sizes.lock().remove(name);
+        self.disk.remove(name)
+    }
+
+    /// Tests the names of the snapshots, and of the closed segments that do not end before the newest one.
+    pub fn any_recent_file(&self, test: impl Fn(&str) -> bool) -> bool {
+        let mut snapshot = 0;
+        // Snapshots come first, and then the segments from the newest.
+        for name in self.watch.sizes.lock().keys().rev() {
+            match names::kind_of(name) {
+                Some(Kind::Snapshot((_, index, _))) => snapshot = snapshot.max(index),
+                Some(Kind::ClosedSegment { last, .. }) if last < snapshot => break,
+                Some(Kind::ClosedSegment { .. }) => {}
+                _ => continue,
+            }
+            if test(name) {
+                return true;
+            }
+        }
+        false
+    }
+
+    fn note_size(&self, name: &str, size: u64) {
         self.watch.sizes.lock().insert(name.to_owned(), size);
     }
 
     /// Remembers the sizes of the files that the start has accepted.
     pub fn note_sizes(&self) -> io::Result<()> {
+        self.watch.sizes.lock().clear();
         for name in self.disk.list()?.iter().filter(|it| names::kind_of(it).is_some()) {
             self.note_size(name, self.disk.size(name)?);
         }
@@ -46,12 +79,35 @@ impl LogStore {
 
     /// Segments behind the snapshot at `index` may have got their names since `names` was listed.
     pub(super) fn forget_sizes(&self, names: &[String], index: u64) {
+        let names = BTreeSet::from_iter(names);
         let is_later =
             |name: &str| matches!(names::kind_of(name), Some(Kind::ClosedSegment { last, .. }) if last > index);
         self.watch
             .sizes
             .lock()
             .retain(|name, _| is_later(name) || names.contains(name));
+    }
+
+    pub(super) fn note_finished(&self, counter: u64) {
+        self.watch.finished.store(counter, SeqCst);
+    }
+
+    /// Returns an open segment that another program has put back after the node had replaced it. A start takes it for damage.
+    pub fn returned_segment<'a>(&self, names: &'a [String]) -> io::Result<Option<&'a str>> {
+        let finished = self.watch.finished.load(SeqCst);
+        for name in names {
+            let mut format = [0; 8];
+            if matches!(names::kind_of(name), Some(Kind::OpenSegment(counter)) if counter <= finished)
+                && if_found(self.disk.size(name))?.is_some_and(|size| size >= format.len() as u64)
+            {
+                self.disk.open(name, Access::Read)?.read_at(&mut format, 0)?;
+                // A start removes a blank one.
+                if format != [0; 8] {
+                    return Ok(Some(name));
+                }
+            }
+        }
+        Ok(None)
     }
 
     pub(super) fn note_lost_files(&self) {

@@ -77,7 +77,10 @@ impl LogStore {
                 .drain(..)
                 .try_for_each(|spare| self.disk.remove(&names::open(spare.counter))),
             Job::Refuse => Err(io::Error::other("files of the log are lost")),
-            Job::Finish(segment) => self.finish(&segment.take().ok_or(ErrorKind::InvalidInput)?),
+            Job::Finish(segment) => {
+                let segment = segment.take().ok_or(ErrorKind::InvalidInput)?;
+                self.finish(&segment).map(|()| self.note_finished(segment.counter))
+            }
             Job::Truncate(index) => self.truncate(*index),
             Job::Snapshot => Err(ErrorKind::InvalidInput.into()),
         }
@@ -164,8 +167,7 @@ impl LogStore {
         self.disk.may_change()?;
         file.set_len(size as u64)?;
         sync_file(file, "sync_finished_file")?;
-        self.note_size(to, size as u64);
-        self.disk.rename(from, to)?;
+        self.name_file(from, to, size as u64)?;
         // If the next segment got its name first, the log would have a gap.
         self.sync_names("sync_finished_name")
     }
@@ -207,7 +209,7 @@ impl LogStore {
             if segment.first < index {
                 self.copy_beginning(segment, index)?;
             }
-            self.disk.remove(segment.name)?;
+            self.remove_file(segment.name)?;
             self.sync_names("sync_truncation")?;
         }
         Ok(())
@@ -235,7 +237,7 @@ impl LogStore {
     /// later ones belong to another history, so it must outlast them.
     pub(super) fn remove_replaced_log(&self, names: &[String], index: u64) -> io::Result<()> {
         for segment in names::closed_segments(names).iter().rev() {
-            self.disk.remove(segment.name)?;
+            self.remove_file(segment.name)?;
             if segment.last >= index {
                 self.sync_names("sync_replaced_end")?;
             }

@@ -62,7 +62,7 @@ impl LogStore {
             fill(draft)
         });
         if created.is_err() && matches!(if_found(self.disk.size(&name)), Ok(None)) {
-            let _ = self.disk.remove(&names::meta(&name));
+            let _ = self.remove_file(&names::meta(&name));
         }
         created?;
         self.remove_covered(snapshot)
@@ -102,8 +102,8 @@ impl LogStore {
         self.recorder
             .snapshot_written(snapshot.index, segments.first().map_or(0, |oldest| oldest.first));
         for (_, name) in self.complete_snapshots(&names)?.iter().rev().skip(KEPT).rev() {
-            self.disk.remove(&names::meta(name))?;
-            self.disk.remove(name)?;
+            self.remove_file(&names::meta(name))?;
+            self.remove_file(name)?;
         }
         if snapshot.trailing == 0 {
             return self.remove_replaced_log(&names, snapshot.index);
@@ -112,7 +112,7 @@ impl LogStore {
         let trailing = if self.has_lost_files() { 0 } else { snapshot.trailing };
         let covered = snapshot.index.saturating_sub(trailing);
         for segment in segments.iter().take_while(|segment| segment.last <= covered) {
-            self.disk.remove(segment.name)?;
+            self.remove_file(segment.name)?;
         }
         self.disk.sync()
     }
