@@ -105,7 +105,8 @@ def main() -> int:
     if "PostgreSQL" in options.systems and not (postgres.PROGRAMS and PACKAGES.exists()):
         sys.exit("PostgreSQL or psycopg is missing. What to do: apt-get install postgresql; make bench-python")
     rows: dict[str, dict[str, str]] = {}
-    figures, columns = [], {}
+    columns: dict[str, Bench] = {}
+    figures = []
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         folder.chmod(0o755)  # for PostgreSQL's user

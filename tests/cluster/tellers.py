@@ -91,7 +91,7 @@ class Branch:
         begins = threading.Event()
         self.has_entered.clear()
         # A question that waits may keep the lock from the others, so each round has only one.
-        form, kind = [("pipelined", "count"), ("pipelined", "violate"), ("whole", "audit"), ("whole", "violate")][self.round % 4]
+        form, kind = [("whole", "violate"), ("pipelined", "count"), ("pipelined", "violate"), ("whole", "audit")][self.round % 4]
         for task in [("pipelined", "transfer"), (form, kind)]:
             db = self.connect(task[0])
             db.executescript("BEGIN IMMEDIATE; COMMIT")

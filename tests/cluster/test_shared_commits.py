@@ -197,7 +197,8 @@ def bank(tmp_path):
 
 def test_each_fault_once(bank):
     bank.open()
-    for fault in ("doomed", "doomed", "fence", "kill", "cut", "full"):
+    # The round with the fence allows no loss, so it must not meet a late election.
+    for fault in ("fence", "doomed", "doomed", "kill", "cut", "full"):
         bank.round(fault, 2 * EARLY + ORDINARY)
     bank.check()
 

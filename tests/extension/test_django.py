@@ -63,6 +63,7 @@ def test_transactions_begin_with_the_write_lock(path, options, locks):
         ("app.db", {"factory": sqlite3.Connection}, "subclass"),
         ("new.db", {"adress": "127.0.0.1:1"}, 'unable to open database file: .*"adress" is no setting'),
         ("new.db", {"cluster": None}, "cluster needs exactly one value"),
+        ("new.db", {"pipelined_commits": True}, "pipelined_commits is a setting of sessions"),
         ("cut.db", {}, "unable to open database file: .*cut off"),
     ],
 )
