@@ -283,6 +283,38 @@ for at, look in enumerate([read, "c.fseek(stream, 0, 2) or c.ftell(stream)", "ch
     assert shared.attach(sys.executable, "-c", code).stdout.splitlines() == ["8192 0", "8192 0", "S 0", "SQLite 0", "0 1"]
 
 
+def test_each_reader_of_lines_finds_what_sqlite_has_written(shared):
+    code = """
+import ctypes, sqlite3
+c, buffer, line, room = ctypes.CDLL(None), ctypes.create_string_buffer(99), ctypes.c_char_p(), ctypes.c_size_t()
+c.fopen.restype, grown = ctypes.c_void_p, [ctypes.byref(line), ctypes.byref(room)]
+for name, arguments in dict(getline=grown, getdelim=[*grown, 0], __getdelim=[*grown, 0], fgets_unlocked=[buffer, 99],
+                            __fgets_chk=[buffer, 99, 99], __fgets_unlocked_chk=[buffer, 99, 99]).items():
+    stream = ctypes.c_void_p(c.fopen(name.encode(), b"w+"))
+    sqlite3.connect(name).execute("CREATE TABLE t(a)")
+    print(c[name](*arguments, stream) not in (0, -1) and (buffer if "fgets" in name else line).value.decode())
+"""
+    assert shared.attach(sys.executable, "-c", code).stdout.splitlines() == ["SQLite format 3"] * 6
+
+
+def test_an_exit_without_handlers_tells_of_a_refused_copy(shared, tmp_path):
+    seed = plain_database(tmp_path / "seed", 2)
+    shared.sql("sudden.db", "CREATE TABLE t(a)")
+    python = [
+        sys.executable,
+        "-c",
+        "import os, sys; os.write(os.open('sudden.db', os.O_WRONLY), b'x'); os._exit(int(sys.argv[1]))",
+    ]
+    for words, code, rows in [
+        ([*python, 0], 74, []),
+        ([*python, 3], 3, []),
+        (["sh", "-c", f"exec > sudden.db; head -c 5000 {seed}; true"], 74, []),
+        (["sh", "-c", "exec 9>> sudden.db; (true) && true"], 0, []),
+        (["sh", "-ec", f"exec > sudden.db; head -c 5000 {seed}; (true); tail -c +5001 {seed}; true"], 0, ["2"]),
+    ]:
+        assert (shared.attach(*words, check=False).returncode, shared.rows("sudden.db")) == (code, rows), words
+
+
 def test_the_exit_code_tells_of_a_refused_copy_that_is_left_open(shared, tmp_path):
     """The copy ends in a library's destructor, and in the stream's buffer."""
     need("cc")

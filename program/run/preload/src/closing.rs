@@ -105,29 +105,35 @@ pub(crate) fn close_at_exit() {
         fn on_exit(handler: extern "C" fn(c_int, *mut c_void), argument: *mut c_void) -> c_int;
         fn fcloseall() -> c_int;
     }
-    extern "C" fn close_copies(code: c_int, _: *mut c_void) {
-        let mut is_lost = false;
-        kernel::each_descriptor(|file| {
-            if kernel::status_of(file)
-                .is_some_and(|found| found.st_nlink == 0 && found.st_mode & libc::S_IFMT == libc::S_IFREG)
-            {
-                // SAFETY: `exit` does the same next: it flushes the streams, and frees none. `fflush` would wait for their readers.
-                unsafe { fcloseall() };
-                if matches!(notice(file), Some((_, Message::Replace(_) | Message::Warning(_)))) {
-                    let has_content = !is_untouched(file);
-                    // SAFETY: the program's own exit handlers have run.
-                    let result = close_file(file, true, || unsafe { system_call!(SYS_close, file) as c_int });
-                    is_lost |= result != 0 && has_content;
-                }
-            }
-        });
-        if is_lost && code == 0 {
+    extern "C" fn handler(code: c_int, _: *mut c_void) {
+        // SAFETY: `exit` does the same next: it flushes the streams, and frees none. `fflush` would wait for their readers.
+        let flush = || _ = unsafe { fcloseall() };
+        if !close_copies(flush) && code == 0 {
             // SAFETY: this call takes no pointers.
             unsafe { libc::_exit(OUTPUT_LOST) };
         }
     }
     // SAFETY: a preloaded library is never unloaded.
-    unsafe { on_exit(close_copies, std::ptr::null_mut()) };
+    unsafe { on_exit(handler, std::ptr::null_mut()) };
+}
+
+/// Closes the copies over databases that an ending process has left open. Returns false if `run` has refused one.
+fn close_copies(flush: impl Fn()) -> bool {
+    let mut is_lost = false;
+    kernel::each_descriptor(|file| {
+        if kernel::status_of(file)
+            .is_some_and(|found| found.st_nlink == 0 && found.st_mode & libc::S_IFMT == libc::S_IFREG)
+        {
+            flush();
+            if matches!(notice(file), Some((_, Message::Replace(_) | Message::Warning(_)))) {
+                let has_content = !is_untouched(file);
+                // SAFETY: the process ends, and runs no further exit handler of the program.
+                let result = close_file(file, true, || unsafe { system_call!(SYS_close, file) as c_int });
+                is_lost |= result != 0 && has_content;
+            }
+        }
+    });
+    !is_lost
 }
 
 /// Returns whether a replacement is still one zero byte. Programs hold or inherit such a descriptor for its lock.
@@ -147,6 +153,11 @@ fn duplicate(file: c_int, replaced: c_int, call: impl Fn() -> c_int + Copy) -> c
 }
 
 replace! {
+    // These never return, and must not flush. Any code but 0 reports a failure already, as that of a child of `vfork` does.
+    fn _exit | _Exit(code: c_int) -> c_int = |original| {
+        let is_lost = code == 0 && link::loaded().is_some() && !close_copies(|| ());
+        original(if is_lost { OUTPUT_LOST } else { code })
+    }
     fn close(file: c_int) -> c_int = |original| { close_file(file, true, || original(file)) }
     fn dup2(file: c_int, replaced: c_int) -> c_int = |original| { duplicate(file, replaced, || original(file, replaced)) }
     fn dup3(file: c_int, replaced: c_int, flags: c_int) -> c_int = |original| {

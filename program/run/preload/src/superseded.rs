@@ -117,8 +117,18 @@ replace! {
     fn fgetc | getc | _IO_getc | fgetc_unlocked | getc_unlocked | __uflow(stream: *mut FILE) -> c_int = |original| {
         read_stream(stream, EOF, || original(stream))
     }
-    fn fgets(into: *mut c_char, room: c_int, stream: *mut FILE) -> *mut c_char = |original| {
+    fn fgets | fgets_unlocked(into: *mut c_char, room: c_int, stream: *mut FILE) -> *mut c_char = |original| {
         read_stream(stream, std::ptr::null_mut(), || original(into, room, stream))
+    }
+    fn __fgets_chk | __fgets_unlocked_chk(into: *mut c_char, size: usize, room: c_int, stream: *mut FILE) -> *mut c_char = |original| {
+        read_stream(stream, std::ptr::null_mut(), || original(into, size, room, stream))
+    }
+    fn getline(line: *mut *mut c_char, room: *mut usize, stream: *mut FILE) -> isize = |original| {
+        read_stream(stream, -1, || original(line, room, stream))
+    }
+    // An inlined `getline` calls `__getdelim`.
+    fn getdelim | __getdelim(line: *mut *mut c_char, room: *mut usize, end: c_int, stream: *mut FILE) -> isize = |original| {
+        read_stream(stream, -1, || original(line, room, end, stream))
     }
     fn fseek | fseeko | fseeko64(stream: *mut FILE, offset: libc::off_t, whence: c_int) -> c_int = |original| {
         if whence == libc::SEEK_END && let Err(Errno(errno)) = fill(keeping_errno(|| libc::fileno(stream))) {
