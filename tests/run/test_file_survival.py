@@ -364,3 +364,24 @@ commit()
         finally:
             tracer.terminate()
     assert stored_paths(host) == [] and host.rows("copy.db") == ["uploaded"]
+
+
+@pytest.mark.parametrize(("name", "local"), [("new", "old"), ("new", "new"), ("new", None), ("old", "old")])
+def test_an_export_keeps_a_half_renamed_directory_together(host, name, local):
+    plain_database(host.folder / "old/a.db", 1)
+    (host.folder / "old/file").write_text("kept")
+    script(active(start(host).ready()), "sqlite3.connect('old/a.db').execute('SELECT * FROM t'); commit()")
+    host.kill()
+    # These are the states before and after the first of the rename's two commits.
+    host.serve()
+    stored(host.ready(), "INSERT INTO moving VALUES ('old', 'new')")
+    execute(PROGRAM, host.address, "dqlitepy-run", f"UPDATE databases SET path = '{name}/a.db' WHERE path = 'old/a.db'")
+    host.stop()
+    if local:
+        (host.folder / "old").rename(host.folder / local)
+    else:
+        shutil.rmtree(host.folder)
+    assert host.folder.exists()
+    host.manage("export")
+    assert {it.parent.name: it.read_text() for it in host.folder.glob("*/file")} == {name: "kept"}
+    assert plain_rows(host.folder / name / "a.db") == ["1"] and "old/file" not in set_aside(host)

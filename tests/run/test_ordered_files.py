@@ -8,12 +8,14 @@ import subprocess
 import sys
 
 import pytest
-from support import PROGRAM, ROOT, wait_until
+from support import PROGRAM, ROOT, free_address, wait_until
+from support.metrics import metric_values, scrape
 from support.seeds import chosen_seed
 
 from .file_hosts import ANNOUNCED, active, after_boot, script, set_aside, start, stored, stored_paths, switch, tree, wait_for_tree
 from .file_pairs import both_ways, kill, start_pair
 from .hosts import execute, need
+from .room import poll
 from .soak import transfer
 
 MOUNTED = ("--one-instance", "--mount", "--lease", "6s", "--files", "*")
@@ -191,6 +193,61 @@ def test_syncs_and_writers_fail_without_a_leader_and_work_again_with_one(hosts):
     wait_until(lambda: first.attach("sync", "a", check=False).returncode == 0, 90, first.log)
     wait_for_tree(others[0], tree(first.folder))
     assert (others[0].folder / "a").read_bytes().startswith(b"123")
+
+
+def start_watched(cluster):
+    """Returns the active host, and then the others."""
+    for host in cluster.nodes:
+        host.http = free_address()
+        start(host, "--mount", "--http", host.http, lease="300s")
+    first = active(*[host.ready() for host in cluster.nodes])
+    cluster.wait_for_voters()
+    return sorted(cluster.nodes, key=lambda host: host is not first)
+
+
+def is_failing(host):
+    return metric_values(scrape(host.http), "files_failing") == [1]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("role", ["active", "waiting"])
+def test_the_gauge_shows_that_files_lack_a_leader(hosts, role):
+    others = start_watched(hosts(3))
+    host = others.pop(role == "waiting")
+    for other in others:
+        kill(other)
+    wait_until(lambda: "the cluster has had no leader" in host.log(), 60, host.log)
+    if role == "active":
+        assert execute("sh", "-c", "echo > a; sync a", cwd=host.folder, check=False).returncode == 1
+        assert is_failing(host)
+    poll(lambda: is_failing(host), 120, "the gauge rises")
+    start(others[1], "--mount", lease="300s").ready()
+    poll(lambda: not is_failing(host), 60, "the gauge falls")
+
+
+@pytest.mark.long
+def test_renaming_a_directory_with_databases_fails_without_a_leader(hosts):
+    first, *others = start_watched(hosts(3))
+    script(first, "os.mkdir('old'); sqlite3.connect('old/a.db').execute('CREATE TABLE t(a)'); Path('a').touch(); commit()")
+    # After a sync, the next cut is a moment away. So it begins while the rename waits, and never ends.
+    code = f"""
+import os, signal
+file = os.open("a", os.O_WRONLY)
+os.stat("old"), os.write(file, b"1"), os.fsync(file)
+for process in {[host.worker.process.pid for host in others]}:
+    os.kill(process, signal.SIGKILL)
+os.write(file, b"2")
+os.rename("old", "new")
+"""
+    with subprocess.Popen([sys.executable, "-c", code], cwd=first.folder, stderr=subprocess.PIPE, text=True) as renaming:
+        try:
+            assert "Input/output error: 'old'" in renaming.communicate(timeout=120)[1]
+        finally:
+            kill(others[0])
+            start(others[0], "--mount", lease="300s").ready()
+    wait_until(lambda: first.attach("sync", "a", check=False).returncode == 0, 90, first.log)
+    script(first, "os.rename('old', 'new'); commit()")
+    assert stored_paths(first) == ["a", "new"]
 
 
 CROWD = """

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use dqlitepy::{InterruptHandle, Node};
+use dqlitepy::{InterruptHandle, Node, params};
 use dqlitepy_base::failure::{Cause, Failure, Result};
 use dqlitepy_folder::{Barrier, Databases, Event, Host, Patterns, Rule, Waiting, lock};
 
@@ -32,6 +32,8 @@ use crate::stored::store::{self, open_session};
 
 /// How long a halted thread may wait for the cluster before its call is interrupted.
 const GRACE: Duration = Duration::from_millis(200);
+const STILL_WRITTEN: &str =
+    "the files have changed meanwhile. What to do: stop the program on all hosts, and repeat this";
 
 /// Returns the address of a member that may not know format 2, if there is one.
 pub type OlderMember = Box<dyn Fn() -> Result<Option<String>> + Send + Sync>;
@@ -302,9 +304,8 @@ fn complete_rename(replica: &mut Replica, writer: &mut Writer) -> Result<()> {
         return Ok(());
     };
     let has_moved = !databases.are_below(&paths[0])? && databases.are_below(&paths[1])?;
-    // The folder may lack the rename.
-    if has_moved && replica.root.open(paths[0].as_ref()).is_ok_and(|it| it.is_some()) {
-        replica.index.is_intact = false;
+    if has_moved {
+        expect_rename(replica, &paths[0]);
     }
     writer.write(&|session| {
         if has_moved {
@@ -312,6 +313,40 @@ fn complete_rename(replica: &mut Replica, writer: &mut Writer) -> Result<()> {
         }
         store::set_moving(session, None)
     })
+}
+
+/// Does the same for an export, which has no lease. `databases` are the paths that it has written.
+fn complete_exported_rename(replica: &mut Replica, databases: &[String]) -> Result<()> {
+    let before = replica.state()?;
+    let are_below = |directory: &str| databases.iter().any(|it| it.starts_with(&format!("{directory}/")));
+    let Some(paths) = store::moving(&replica.session)?.filter(|[from, to]| !are_below(from) && are_below(to)) else {
+        return Ok(());
+    };
+    expect_rename(replica, &paths[0]);
+    replica.index.save();
+    let writer = replica.session.run_transaction(|session| {
+        // As after a takeover, the lost host must not continue with its own folder.
+        let claim = "UPDATE state SET stamp = random(), writer = random() WHERE stamp = ?";
+        if session.execute(claim, params![before.stamp])? == 0 {
+            return Ok(None);
+        }
+        store::rename(session, &paths)?;
+        store::set_moving(session, None)?;
+        Ok(Some(store::state(session)?.writer))
+    })?;
+    let writer = writer.ok_or_else(|| Failure::new(STILL_WRITTEN))?;
+    if replica.index.writer == before.writer {
+        replica.index.writer = writer;
+        replica.index.save();
+    }
+    Ok(())
+}
+
+/// A folder that still has the directory lacks the rename, and has to follow the stored files.
+fn expect_rename(replica: &mut Replica, from: &str) {
+    if replica.root.open(from.as_ref()).is_ok_and(|it| it.is_some()) {
+        replica.index.is_intact = false;
+    }
 }
 
 /// Takes the copies of data directories out of the stored files. The hosts keep theirs.
@@ -353,13 +388,23 @@ fn listen(node: &Node, gate: &Weak<Gate>) {
         }
         Ok(())
     };
-    while watch().is_err() && gate.strong_count() > 0 {
+    while watch().is_err() {
+        let Some(gate) = gate.upgrade() else { return };
+        // A change could go unnoticed now. So the host looks for itself, and reports it if it cannot.
+        gate.has_news.store(true, Ordering::SeqCst);
+        drop(gate);
         thread::sleep(Duration::from_millis(500));
     }
 }
 
 /// Writes the stored files into the folder, durably. Other files stay where they are.
-pub fn export(host: Arc<dyn Host>, node: &Arc<Node>, rule: &Rule, selection: Selection) -> Result<()> {
+pub fn export(
+    host: Arc<dyn Host>,
+    node: &Arc<Node>,
+    rule: &Rule,
+    selection: Selection,
+    databases: &[String],
+) -> Result<()> {
     let session = open_session(node)?;
     if !store::is_in_use(&session)? {
         return Ok(());
@@ -367,11 +412,10 @@ pub fn export(host: Arc<dyn Host>, node: &Arc<Node>, rule: &Rule, selection: Sel
     let mut replica = Replica::new(host, node, session, rule, selection)?;
     replica.selection.except = Patterns::new("--except", &replica.selection.root, &replica.index.except)?;
     adopt_options(&mut replica);
+    complete_exported_rename(&mut replica, databases)?;
     let state = update(&mut replica)?;
     if replica.state()?.position != state.position {
-        return Err(Failure::new(
-            "the files have changed meanwhile. What to do: stop the program on all hosts, and repeat this",
-        ));
+        return Err(Failure::new(STILL_WRITTEN));
     }
     rustix::fs::syncfs(&replica.root.0).map_err(|error| replica.failed(Path::new(""), &error.into()))
 }

@@ -14,8 +14,8 @@ use crate::placeholder;
 use crate::plain::{self, COPY_STEP};
 use crate::rule::{Rule, is_relative, with_suffix};
 
-/// Writes all databases under temporary names first, so that a failure leaves the folder as it was.
-pub fn export(host: &dyn Host, node: &Arc<Node>, rule: &Rule) -> Result<()> {
+/// Writes all databases under temporary names first, so that a failure leaves the folder as it was. Returns their paths.
+pub fn export(host: &dyn Host, node: &Arc<Node>, rule: &Rule) -> Result<Vec<String>> {
     let root = &rule.root;
     let catalog = open_catalog(host, node, false)?;
     let (live, mut dumps) = (catalog.live()?, Vec::new());
@@ -88,7 +88,8 @@ pub fn export(host: &dyn Host, node: &Arc<Node>, rule: &Rule) -> Result<()> {
             .map_err(file_failed(&path))?;
         host.report(Event::Exported(&path));
     }
-    remove_stale(rule, &catalog.id)
+    remove_stale(rule, &catalog.id)?;
+    Ok(live.into_keys().collect())
 }
 
 /// Removes the placeholders of databases that were deleted while this host was stopped.

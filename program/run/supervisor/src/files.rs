@@ -194,9 +194,15 @@ fn tell_of_local_files(selection: &Selection, databases: &Databases) -> bool {
 }
 
 /// Writes the stored files for `folder export`.
-pub(super) fn export(host: Arc<dyn Host>, server: &Server<'_>, rule: &Rule, node: &ServerOptions) -> Result<()> {
+pub(super) fn export(
+    host: Arc<dyn Host>,
+    server: &Server<'_>,
+    rule: &Rule,
+    node: &ServerOptions,
+    databases: &[String],
+) -> Result<()> {
     let selection = Selection::new(&rule.root, &[], &[], &private_paths(&rule.directory, node))?;
-    dqlitepy_files::export(host, &server.node, rule, selection)
+    dqlitepy_files::export(host, &server.node, rule, selection, databases)
 }
 
 /// Stores the program's last changes. Without a majority, that could outlast the lease.

@@ -137,8 +137,8 @@ fn export(directory: &Path, options: &ServerOptions) -> Result<i32> {
     let exported = server.start().and_then(|is_started| match is_started {
         true => {
             let (reporter, rule) = (Reporter::new(&server.service, || {}), Rule::new(&root, directory, &[])?);
-            dqlitepy_folder::export(&*reporter, &server.node, &rule)?;
-            files::export(reporter, &server, &rule, options)
+            let databases = dqlitepy_folder::export(&*reporter, &server.node, &rule)?;
+            files::export(reporter, &server, &rule, options, &databases)
         }
         false => Err(Failure::interrupted()),
     });

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_folder::{Patterns, lock};
@@ -17,6 +17,7 @@ use crate::follow::placing::Placing;
 use crate::local::checkpoint::sync_path;
 use crate::local::replica::{Attempt, Fault, Replica};
 use crate::local::watcher::{Look, Paths, mark, mark_all, merge};
+use crate::ordering::gate::PATIENCE;
 use crate::ordering::order::shape;
 use crate::stored::store::{self, Change, State};
 
@@ -27,7 +28,11 @@ const RETRY: Duration = Duration::from_secs(1);
 pub(crate) fn follow(replica: &mut Replica) {
     let gate = Arc::clone(&replica.gate);
     let (mut failures, mut writer, mut suspects) = (0_u32, None, Paths::new());
+    let mut first_attempt = Instant::now();
     while replica.proceed().is_ok() {
+        if failures == 0 {
+            first_attempt = Instant::now();
+        }
         if gate.has_news.swap(false, Ordering::SeqCst) || failures > 0 || writer.is_none() {
             let followed = catch_up(replica).and_then(|state| {
                 // In between, local changes are left alone: the folder may be moving a directory with its databases.
@@ -39,13 +44,15 @@ pub(crate) fn follow(replica: &mut Replica) {
             });
             replica.end_snapshot();
             failures = if followed.is_ok() { 0 } else { failures + 1 };
+            // One failure is normal if the active host has replaced a file meanwhile, and so are some during an election.
+            let is_lasting = failures >= 2 && first_attempt.elapsed() >= PATIENCE && gate.problem().is_none();
+            let is_due = |error: &Failure| is_lasting || (failures % 20 == 2 && !error.is_transient());
             match followed {
                 Ok(current) => {
                     writer = Some(current);
                     gate.set_problem(None);
                 }
-                // One failure is normal if the active host has replaced a file meanwhile.
-                Err(error) if failures % 20 == 2 && !error.is_transient() && replica.proceed().is_ok() => {
+                Err(error) if is_due(&error) && replica.proceed().is_ok() => {
                     log::warn!("this host cannot take the program over at present: {error}");
                     gate.set_problem(Some(error.message));
                 }

@@ -15,6 +15,7 @@ use rustix::fs::inotify::{self, CreateFlags};
 
 use crate::file::volumes::Volumes;
 use crate::ordering::order::Order;
+use crate::ordering::turns::Turns;
 
 /// The error of a wait at a gate that is not open.
 pub(crate) const INACTIVE: &str = "this host no longer stores the program's files";
@@ -182,6 +183,8 @@ impl Gate {
                     self.note_leader();
                 } else if silence() >= PATIENCE {
                     log::warn!("{NO_LEADER}");
+                    // The next answer clears it.
+                    lock(&self.state).problem.get_or_insert_with(|| NO_LEADER.to_owned());
                     return wait(Duration::ZERO);
                 }
             }
@@ -226,7 +229,14 @@ impl Barrier for Gate {
 
     fn announce_rename(&self, paths: Option<[&str; 2]>) -> Result<(), String> {
         lock(&self.state).moving = paths.map(|paths| paths.map(str::to_owned));
-        self.order.suspend(|| self.queue())
+        // The rename gives its turn up while it waits for a cut.
+        self.order.update(|turns| turns.end(0));
+        let stored = self.queue();
+        if self.while_led(|timeout| self.order.begin(false, timeout)) == Some(true) {
+            return stored;
+        }
+        self.order.update(Turns::resume_to_end);
+        stored.and(Err(NO_LEADER.to_owned()))
     }
 
     fn signals(&self) -> [BorrowedFd<'_>; 2] {

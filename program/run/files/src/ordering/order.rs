@@ -88,17 +88,6 @@ impl Order {
         (answer != Admission::Wait).then_some(answer == Admission::Go)
     }
 
-    /// Lets a change that has its turn wait for a cut.
-    pub(crate) fn suspend<T>(&self, wait: impl FnOnce() -> T) -> T {
-        self.update(|turns| turns.end(0));
-        let result = wait();
-        drop(
-            self.changed
-                .wait_while(lock(&self.turns), |turns| turns.begin(false) != Admission::Go),
-        );
-        result
-    }
-
     /// Waits until the folder rests, as long as `proceed` allows it.
     pub(crate) fn pause<E>(&self, proceed: impl Fn() -> Result<(), E>) -> Result<Pause<'_>, E> {
         let pause = Pause(self);

@@ -52,6 +52,11 @@ impl Turns {
         self.backlog = self.backlog.saturating_add(bytes);
     }
 
+    /// Counts a suspended change again that got no turn. It may only end.
+    pub(crate) fn resume_to_end(&mut self) {
+        self.running += 1;
+    }
+
     pub(crate) fn is_due(&self) -> bool {
         matches!(self.flow, Flow::Storing | Flow::Stuck) && self.backlog >= BACKLOG
     }
