@@ -521,7 +521,6 @@ def test_a_placeholder_with_a_link_outside_is_not_served_during_its_removal(host
 
 
 @pytest.mark.long
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="docs/reference/known-faults.md")
 def test_an_open_during_a_removal_finds_no_file(hosts, tmp_path):
     # A removal that fails keeps the moment open in which the placeholder has no database.
     host, remove = remove_elsewhere(hosts, tmp_path, "failing")

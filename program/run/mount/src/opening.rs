@@ -41,23 +41,32 @@ impl Tree {
         self.admit_open()?;
         let reserved = self.nodes.lock().reservations.remove(&thread);
         let is_repeated = reserved.as_ref().is_some_and(|it| it.tried == id);
-        let tried = reserved.filter(|it| it.node == id).map(|it| it.tried);
+        let tried = reserved.as_ref().filter(|it| it.node == id).map(|it| it.tried);
         let opened = self.open_file(id, flags, thread, tried.unwrap_or(id));
-        if opened
-            .as_ref()
-            .is_err_and(|error| error.raw_os_error() == Some(libc::ESTALE))
-            && (self.nodes.lock().get(id)?.refused.replace(thread) == Some(thread) || is_repeated)
-        {
+        if opened.as_ref().err().and_then(io::Error::raw_os_error) != Some(libc::ESTALE) {
+            return opened;
+        }
+        if self.nodes.lock().get(id)?.refused.replace(thread) == Some(thread) {
             return self.open_again(id, flags, thread);
         }
-        if tried.is_none()
-            && opened
-                .as_ref()
-                .is_err_and(|error| error.raw_os_error() == Some(libc::ESTALE))
-            && self
-                .covered_node(id)
-                .is_some_and(|path| is_like_sqlite(flags) || self.context.folder.knows(&path))
-            && let Some(place) = self.node(id)?.place
+        let (place, path) = (self.node(id)?.place, self.covered_node(id));
+        let is_known = path.as_ref().is_some_and(|path| self.context.folder.knows(path));
+        let is_leftover = |place: &Place| {
+            let (file, found) = self.examine(place)?;
+            io::Result::Ok(!is_known && beneath::is_placeholder(&file, &found))
+        };
+        if is_repeated && !place.as_ref().is_some_and(|it| is_leftover(it).unwrap_or(false)) {
+            return self.open_again(id, flags, thread);
+        }
+        // The kernel repeats an open only once, so the program would see `ESTALE` for a database that has just gone.
+        if let Some(first) = reserved.filter(|it| it.node == id || Some(&it.place) == place.as_ref())
+            && is_leftover(&first.place)
+                .unwrap_or_else(|it| matches!(it.raw_os_error(), Some(libc::ENOENT | libc::ESTALE)))
+        {
+            return fail(libc::ENOENT);
+        }
+        if let Some(place) = place.filter(|_| tried.is_none() && path.is_some())
+            && (is_like_sqlite(flags) || is_known || is_leftover(&place).unwrap_or(false))
         {
             self.nodes.lock().reserve(thread, place, id);
         }
