@@ -1,7 +1,7 @@
 //! Starts and stops the server.
 
 use std::io;
-use std::net::{Shutdown, SocketAddr, TcpListener, ToSocketAddrs};
+use std::net::{IpAddr, Shutdown, SocketAddr, TcpListener, ToSocketAddrs};
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -35,7 +35,8 @@ pub struct SqlPort {
     verifier: Verifier,
     certificates: Arc<Certificates>,
     connections: Arc<Connections>,
-    /// The first is for clients and members, and a second one only for members.
+    /// The address of `--sql`. The sockets may have further ones, which are only for members.
+    clients: IpAddr,
     sockets: Vec<Socket>,
     /// The address to which other members forward requests. ":PORT" means the node's host.
     pub address_for_members: String,
@@ -48,7 +49,7 @@ pub struct SqlServer {
 }
 
 impl SqlPort {
-    /// Call it before the node starts, which counts the descriptors.
+    /// Call it before the node starts, which counts the descriptors. The other members reach this host at `node_address`.
     pub fn bind(options: &SqlOptions, address: &str, directory: &str, node_address: &str) -> Result<Self> {
         let public = options.sql_cert.as_deref().zip(options.sql_key.as_deref());
         let certificates = Arc::new(Certificates::new(directory.as_ref(), public)?);
@@ -66,7 +67,8 @@ impl SqlPort {
             .iter()
             .fold(none, |bound, it| bound.or_else(|_| bind(*it)))
             .map_err(failed)?;
-        let for_members = listener_for_members(at, node_address);
+        let for_members = place_for_members(at, node_address);
+        // A port that cannot be bound is announced too, so that the other members report it.
         let address_for_members = match at.ip().is_unspecified() || for_members.is_some() {
             true => format!(":{}", at.port()),
             false => at.to_string(),
@@ -76,7 +78,11 @@ impl SqlPort {
             verifier,
             certificates,
             connections: Connections::new(CONNECTIONS.min(raise_descriptor_limit() as usize / 4)),
-            sockets: [for_all].into_iter().chain(for_members).collect(),
+            clients: at.ip().to_canonical(),
+            sockets: match for_members {
+                Some(place) => add_listener(for_all, at, place).map_err(failed)?,
+                None => vec![for_all],
+            },
             address_for_members,
         })
     }
@@ -91,7 +97,7 @@ impl SqlPort {
         });
         let failed = |error| Failure::new(format!("listening for SQL at {}: {error}", self.address_for_members));
         Ok(SqlServer {
-            runtime: start_threads(&front, &self.sockets).map_err(failed)?,
+            runtime: start_threads(&front, &self.sockets, self.clients).map_err(failed)?,
             sockets: self.sockets,
             front,
         })
@@ -164,29 +170,47 @@ fn bind(place: SocketAddr) -> io::Result<(Socket, SocketAddr)> {
 }
 
 /// Behind a proxy on each host, the server listens on loopback. The other members still have to reach it.
-fn listener_for_members(clients: SocketAddr, node_address: &str) -> Option<Socket> {
+fn place_for_members(clients: SocketAddr, node_address: &str) -> Option<SocketAddr> {
     let mut places = clients
         .ip()
         .is_loopback()
         .then(|| node_address.to_socket_addrs().ok())??;
-    let place = SocketAddr::new(places.find(|it| !it.ip().is_loopback())?.ip(), clients.port());
-    let warn = |error: &io::Error| log::warn!("other members cannot forward SQL to {place}: {error}");
-    Some(bind(place).inspect_err(warn).ok()?.0)
+    Some(SocketAddr::new(
+        places.find(|it| !it.ip().is_loopback())?.ip(),
+        clients.port(),
+    ))
 }
 
-fn start_threads(front: &Arc<Front>, sockets: &[Socket]) -> io::Result<Handle> {
+/// Returns the sockets that cover both `at`, to which `first` is bound, and if possible `place`.
+fn add_listener(first: Socket, at: SocketAddr, place: SocketAddr) -> io::Result<Vec<Socket>> {
+    let warn = |error: &io::Error| log::warn!("other members cannot forward SQL to {place}: {error}");
+    match bind(place) {
+        Ok((second, _)) => Ok(vec![first, second]),
+        // No second socket can have the port beside one for every interface.
+        Err(_) if place.ip().is_unspecified() => {
+            drop(first);
+            Ok(vec![bind(place).inspect_err(warn).or_else(|_| bind(at))?.0])
+        }
+        Err(error) => {
+            warn(&error);
+            Ok(vec![first])
+        }
+    }
+}
+
+fn start_threads(front: &Arc<Front>, sockets: &[Socket], clients: IpAddr) -> io::Result<Handle> {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder
         .enable_all()
         .thread_name("sql")
         .thread_stack_size(STACK)
         .build()?;
-    for (index, socket) in sockets.iter().enumerate() {
+    for socket in sockets {
         let _context = runtime.enter();
         socket.set_reuse_address(true)?;
         socket.listen(CONNECTIONS as i32)?;
         let listener = TcpListener::from(socket.try_clone()?);
-        runtime.spawn(accept(listener.try_into()?, Arc::clone(front), index == 0));
+        runtime.spawn(accept(listener.try_into()?, Arc::clone(front), clients));
     }
     let handle = runtime.handle().clone();
     let named = |name: &str| thread::Builder::new().name(name.to_owned());

@@ -20,7 +20,7 @@ impl HttpPlaces {
                 balancer: None,
             };
         };
-        let reached = node.map(|(address, bind)| if is_name_of_loopback(address) { bind } else { address });
+        let reached = node.map(|(address, bind)| reached_at(address, bind));
         let host = reached.and_then(|it| it.rsplit_once(':')).map(|(host, _)| host);
         let (pages, balancer) = match host.filter(|host| !["127.0.0.1", "localhost"].contains(host)) {
             // No second socket can have the port beside one for every interface.
@@ -33,6 +33,11 @@ impl HttpPlaces {
             balancer: balancer.map(|host| format!("{host}:{port}")),
         }
     }
+}
+
+/// Returns the one of a node's address and listening address at which other hosts reach it.
+pub(super) fn reached_at<'a>(address: &'a str, bind: &'a str) -> &'a str {
+    if is_name_of_loopback(address) { bind } else { address }
 }
 
 /// Debian resolves a host's own name to 127.0.1.1, while the other hosts know its real address.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_hrana::{SqlPort, SqlServer};
 
-use super::http_places::HttpPlaces;
+use super::http_places::{HttpPlaces, reached_at};
 use super::options::{Serve, listening_address};
 use super::server::Server;
 use super::status::Figures;
@@ -24,7 +24,8 @@ pub(super) fn bind(options: &Serve, server: &Server<'_>) -> Result<Option<SqlPor
     let Some(given) = &options.sql.sql else { return Ok(None) };
     let Ok(address) = listening_address(given);
     let address = HttpPlaces::new(&address, None).pages;
-    SqlPort::bind(&options.sql, &address, &options.directory, &server.address).map(Some)
+    let node = reached_at(&server.address, options.node.bind.as_deref().unwrap_or(&server.address));
+    SqlPort::bind(&options.sql, &address, &options.directory, node).map(Some)
 }
 
 pub(super) fn listen(port: SqlPort, options: &Serve, server: &Server<'_>) -> Result<Arc<SqlServer>> {

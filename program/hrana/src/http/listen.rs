@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::io;
+use std::net::IpAddr;
 use std::sync::{Arc, Once};
 use std::time::{Duration, Instant};
 
@@ -26,19 +27,19 @@ const LINGER: Duration = Duration::from_secs(2);
 trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
 
-pub(crate) async fn accept(listener: TcpListener, front: Arc<Front>, takes_clients: bool) {
+/// Clients have to connect to the address `clients`. At any other one, only members are served.
+pub(crate) async fn accept(listener: TcpListener, front: Arc<Front>, clients: IpAddr) {
     loop {
         match listener.accept().await {
-            Ok((socket, _)) => front
-                .connections
-                .spawn(serve(socket, Arc::clone(&front), takes_clients)),
+            Ok((socket, _)) => front.connections.spawn(serve(socket, Arc::clone(&front), clients)),
             // The process may lack descriptors for a moment.
             Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
         }
     }
 }
 
-async fn serve(socket: TcpStream, front: Arc<Front>, takes_clients: bool) -> io::Result<()> {
+async fn serve(socket: TcpStream, front: Arc<Front>, clients: IpAddr) -> io::Result<()> {
+    let takes_clients = clients.is_unspecified() || socket.local_addr()?.ip().to_canonical() == clients;
     socket.set_nodelay(true)?;
     // This frees the answer of a client that does not read. Without the option, the limit for idle connections does.
     let _ = SockRef::from(&socket).set_tcp_user_timeout(Some(REQUEST));
