@@ -21,6 +21,7 @@ from support import PROGRAM
 from support.harness import Cluster
 from support.program import run
 from support.seeds import chosen_seed
+from wrong_clock import HOUR, WrongClock
 
 pytestmark = pytest.mark.usefixtures("isolated")
 
@@ -156,3 +157,15 @@ def test_the_timeline_finds_each_step_across_histories(node: Cluster, folder: Fo
     assert ok(*period[:5], start).split()[-4:] == ["t", "1", "1", "2"]
     assert ok(*period[:5], start, "--live", node.list).split()[-4:] == ["t", "0", "0", "3"]
     assert "no table u" in fails("diff", folder.name, "--timeline", "--table", "u")
+
+
+def test_the_timeline_follows_the_log_whatever_the_clock_says(node: Cluster, folder: Folder, tmp_path: Path) -> None:
+    clock = WrongClock(tmp_path)
+    writes = {-3: "CREATE TABLE t(a)", -1: "INSERT INTO t VALUES (1), (2)", -4: "DELETE FROM t", -2: "INSERT INTO t VALUES (3)"}
+    for hours, statement in writes.items():
+        sql(node, statement)
+        with clock.applied(hours * HOUR):
+            ok("backup", node.list, folder.name)
+    steps = events(ok("diff", folder.name, "--timeline", "--json"))
+    assert [(it["inserted"], it["deleted"]) for it in steps] == [(2, 0), (0, 2), (1, 0)]
+    assert events(ok("diff", folder.name, "--timeline", "--json", "--from", steps[0]["from"], "--to", steps[2]["to"])) == steps

@@ -1,10 +1,10 @@
 //! `dqlitepy diff --timeline`: replays a store's steps, and counts the rows that each one has changed.
 
 use dqlitepy_backup::archive::catalog::Catalog;
-use dqlitepy_backup::archive::history::{History, State};
+use dqlitepy_backup::archive::history::{History, Position, State};
 use dqlitepy_backup::archive::rebuild::{Chain, Output};
 use dqlitepy_backup::clock::Time;
-use dqlitepy_backup::format::names::Step;
+use dqlitepy_backup::format::names::{Format, Step};
 use dqlitepy_backup::ownership::{owners::Owners, roster};
 use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_base::report;
@@ -66,21 +66,31 @@ pub(super) fn list(
         states: Default::default(),
         entries: Vec::new(),
     };
+    let order = Order::of(&catalog);
     let found = from
         .and_then(|from| catalog.find(from))
         .filter(|found| found.is_intact());
     let mut next = found
         .map(|found| (found.history, found.number))
-        .or_else(|| first_after(&catalog, from));
+        .or_else(|| order.first(|(_, time)| Some(time) > from));
     if let (Some(_), None, Some((history, first))) = (from, found, next) {
         warn(&format!(
             "Warning: the backups of this database begin at {}.",
             history.states[first].time
         ));
     }
-    let is_wanted = |state: &State| to.is_none_or(|to| state.time <= to);
-    while let Some((history, first)) = next.filter(|(history, first)| is_wanted(&history.states[*first])) {
-        let last = history.restorable().iter().rposition(is_wanted).unwrap_or(first);
+    let end = to
+        .and_then(|to| catalog.find(to))
+        .map(|it| order.rank(it.history, it.state()));
+    let is_wanted = |history: &History, state: &State| {
+        to.is_none_or(|to| state.time <= to) || Some(order.rank(history, state)) <= end
+    };
+    while let Some((history, first)) = next.filter(|(history, first)| is_wanted(history, &history.states[*first])) {
+        let last = history
+            .restorable()
+            .iter()
+            .rposition(|it| is_wanted(history, it))
+            .unwrap_or(first);
         let states = (0..=last).map(|number| (number >= first).then_some(history.states[number]));
         replay.states = states.collect::<Vec<_>>().into_iter();
         let (steps, bar) = (history.steps(last), Bar::new("read the backup", Unit::Bytes));
@@ -93,23 +103,46 @@ pub(super) fn list(
         chain.replay(&past.identities, &mut replay, &mut |done, total| {
             bar.update(done, total)
         })?;
-        next = first_after(
-            &catalog,
-            history.states[first..=last].iter().map(|state| state.time).max(),
-        );
+        let reached = history.states[first..=last]
+            .iter()
+            .map(|it| order.rank(history, it))
+            .max();
+        next = order.first(|rank| Some(rank) > reached);
     }
     replay.unknown.refuse()?;
     show(replay.entries, json)
 }
 
-/// Returns the earliest state after a time, as a history and an index into its states.
-fn first_after(catalog: &Catalog, time: Option<Time>) -> Option<(&History, usize)> {
-    let first = |history: &History| history.restorable().iter().position(|state| Some(state.time) > time);
-    let candidates = catalog
-        .histories
-        .iter()
-        .filter_map(|history| Some((history, first(history)?)));
-    candidates.min_by_key(|(history, first)| history.states[*first].time)
+/// Orders the states of all histories by the raft log, because a clock can be set back.
+struct Order<'a> {
+    histories: &'a [History],
+    /// False if the two versions of the format have taken turns. Version 1 has only times.
+    has_positions: bool,
+}
+
+type Rank = (Option<Position>, Time);
+
+impl<'a> Order<'a> {
+    fn of(catalog: &'a Catalog) -> Self {
+        let histories = &catalog.histories;
+        let has_positions = histories.is_sorted_by_key(|it| it.id.format() == Format::V2);
+        Self {
+            histories,
+            has_positions,
+        }
+    }
+
+    fn rank(&self, history: &History, state: &State) -> Rank {
+        let has_position = self.has_positions && history.id.format() == Format::V2;
+        (has_position.then(|| history.first_position(state)), state.time)
+    }
+
+    /// Returns the earliest state that `fits`, as a history and an index into its states.
+    fn first(&self, fits: impl Fn(Rank) -> bool) -> Option<(&'a History, usize)> {
+        let first = |history: &History| history.restorable().iter().position(|it| fits(self.rank(history, it)));
+        let candidates = self.histories.iter().filter_map(|it| Some((it, first(it)?)));
+        candidates.min_by_key(|(history, first)| self.rank(history, &history.states[*first]))
+    }
 }
 
 fn show(entries: Vec<Entry>, json: bool) -> Result<()> {
