@@ -101,3 +101,16 @@ def test_a_missing_or_foreign_certificate_is_not_waited_for(tmp_path):
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=120, check=False)
     assert done.stdout == "7\n1\n1\n8\n9\n", done.stderr
     assert done.stderr.count("--cert, --key and --ca") == 2
+
+
+def test_an_option_with_one_dash_is_refused_with_advice(db):
+    for words, advice in {
+        "-header -csv": ".headers on",
+        "-html": "two dashes",
+        "-csv": "two dashes",
+        "status -host": "two",
+    }.items():
+        done = run(*words.split(), *db, "SELECT 1 AS a")
+        assert (done.returncode, done.stdout) == (2, "") and advice in done.stderr
+    assert run("--csv", *db, ".headers on", "SELECT 1 AS a").stdout == "a\n1\n"
+    assert all("Usage" in run(word).stdout for word in ("-h", "-help", "--help"))

@@ -71,7 +71,7 @@ pub(crate) fn parse() -> Invocation {
         report_error(&failure.message);
         process::exit(if is_service { NEEDS_OPERATOR } else { 1 })
     });
-    let matches = hide_variables(Options::command()).try_get_matches_from(arguments);
+    let matches = hide_variables(Options::command()).try_get_matches_from(&arguments);
     environment::pass_on_pipelining(name == "run-program");
     // The library refuses the variable, because it cannot use it. Markers cannot either.
     if name != "marker" && name != "convert" {
@@ -79,7 +79,7 @@ pub(crate) fn parse() -> Invocation {
     }
     let options = matches.and_then(|matches| Options::from_arg_matches(&matches));
     let options = options.unwrap_or_else(|error| {
-        let error = with_advice(error, &name);
+        let error = single_dash(&error, &arguments).unwrap_or_else(|| with_advice(error, &name));
         if is_configured && is_service && error.use_stderr() {
             eprint!(
                 "With the settings of {}:\n{}",
@@ -101,6 +101,34 @@ pub(crate) fn parse() -> Invocation {
         config,
         is_configured,
     }
+}
+
+/// Refuses an option in the style of sqlite3. clap reads only its first letter, and so would take `-header` for `-h`.
+fn single_dash(error: &clap::Error, arguments: &[OsString]) -> Option<clap::Error> {
+    let letter = match (error.kind(), error.get(ContextKind::InvalidArg)) {
+        (ErrorKind::DisplayHelp, _) => "-h",
+        (ErrorKind::DisplayVersion, _) => "-V",
+        (ErrorKind::UnknownArgument, Some(ContextValue::String(word))) if word.len() == 2 && word.starts_with('-') => {
+            word.as_str()
+        }
+        _ => return None,
+    };
+    let words = arguments
+        .iter()
+        .filter_map(|it| it.to_str())
+        .take_while(|it| *it != "--");
+    let word = words
+        .filter_map(|it| it.split('=').next())
+        .find(|it| it.starts_with(letter))?;
+    let advice = match word {
+        _ if word == letter || word == "-help" => return None,
+        "-header" | "-headers" => {
+            "give '.headers on' as the first statement, and write options with two dashes, as in --csv"
+        }
+        _ => "write options with two dashes; --help lists them",
+    };
+    let text = format!("unexpected argument {word:?}. What to do: {advice}\n");
+    Some(clap::Error::raw(ErrorKind::UnknownArgument, text))
 }
 
 /// Replaces clap's tip for likely mistakes with `run` and `serve`. It would suggest passing `--join` to the program.
