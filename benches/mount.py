@@ -1,7 +1,7 @@
 """What `run --mount` costs on one node, against a plain file in WAL mode with synchronous=FULL. Needs the right to mount.
 
-Both sides take turns, and the ratios are medians of the rounds. Exits with 1 if a figure is above its target and is no
-expected failure, and with 77 without FUSE. `scripts/fetch-run-programs pocketbase` installs PocketBase. The part `pgbench`
+Both sides take turns, and the ratios are medians of the rounds. Exits with 1 if a figure is above its target and above
+what FUSE allows, and with 77 without FUSE. `scripts/fetch-run-programs pocketbase` installs PocketBase. The part `pgbench`
 needs root and PostgreSQL, and `--profile` needs perf.
 """
 
@@ -40,7 +40,7 @@ WITH_FILES = ("--one-instance", "--lease", "60s", "--files", "*")
 Row = tuple[str, float, float]
 INSERT, OPEN = "FUSE requests for an INSERT", "FUSE requests to open, read and close"
 READS = "reading 1,000 small files, wall ratio"
-# A missed target is an expected failure up to these figures (docs/reference/known-faults.md).
+# The kernel keeps these three from their targets, so they must only not get worse (docs/reference/performance.md).
 # SQLite's own system calls exceed two targets (docs/internals/mount.md#requests). On a busy machine an open overtakes the
 # release of the connection before it, and costs as much as beside another one.
 # A small file needs four requests, each of which takes longer than reading it from a plain folder.
@@ -277,7 +277,7 @@ def main() -> int:
     with tempfile.TemporaryDirectory(prefix="dqlitepy-bench-") as folder:
         for part in options.parts:
             for name, figure, target in parts[part](Path(folder), options.rounds):
-                verdict = "" if figure <= target else "expected failure" if figure <= REACHED.get(name, 0) else "MISSED"
+                verdict = "" if figure <= target else "limit" if figure <= REACHED.get(name, 0) else "MISSED"
                 print(f"| {name} | {figure:.3g} | {'' if math.isinf(target) else target} | {verdict} |", flush=True)
                 missed |= verdict == "MISSED"
     return int(missed)

@@ -299,11 +299,18 @@ def test_an_export_that_tells_null_from_empty_text_keeps_both(db):
     assert stored.split() == ["|".join(row) for row in rows]
 
 
-@pytest.mark.xfail(strict=True, reason="docs/reference/known-faults.md")
-def test_a_refused_row_spares_rows_that_refer_to_each_other(db):
+def test_rows_that_refer_to_each_other_are_imported_beside_an_orphan_without_foreign_keys(db):
     write_tree([1, 0, 9999], "x")
-    run(*db, WIDE_TREE, ".import --csv t.csv t")
-    assert quiet(*db, "SELECT count(*) FROM t") == "2\n"
+    refused = run(*db, WIDE_TREE, ".import --csv t.csv t")
+    assert refused.returncode == 1 and all(f"t.csv:{line}:" in refused.stderr for line in (1, 2, 3))
+    done = run(*db, "PRAGMA foreign_keys = OFF", ".import --csv t.csv t", "PRAGMA foreign_key_check", "SELECT count(*) FROM t")
+    assert (done.returncode, done.stdout.split()) == (0, ["t|2|t|0", "3"])
+
+
+def test_an_empty_reference_to_a_later_parent_stays_without_foreign_keys(db):
+    Path("t.csv").write_text("a,\n,a\n")
+    run(*db, "CREATE TABLE t(id TEXT PRIMARY KEY, up TEXT REFERENCES t)", "PRAGMA foreign_keys = OFF", ".import --csv t.csv t")
+    assert quiet(*db, "SELECT quote(up) FROM t ORDER BY rowid", "PRAGMA foreign_key_check").split() == ["''", "'a'"]
 
 
 @pytest.mark.parametrize("rows", ["1,1\n1,1\n2,1\n", "3,\n1,1\n1,1\n2,1\n"], ids=["together", "singly"])

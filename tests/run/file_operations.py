@@ -43,7 +43,7 @@ def operate(chance, db):
             opened.write(data)
 
     def rename():
-        # test_copies.py has the expected failure for this case.
+        # test_copies.py has this limit.
         if new.suffix != ".original" or not any(any_path.rglob("*.db")):
             any_path.rename(new)
 

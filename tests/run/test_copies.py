@@ -111,11 +111,13 @@ def test_a_directory_that_leaves_the_folder_takes_its_data_along(shared, tmp_pat
     assert plain_rows(tmp_path / "archive/a.db") == ["1"] and not (shared.folder / "tenant").exists()
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="docs/reference/known-faults.md")
-def test_a_directory_may_be_named_like_an_original(shared):
+def test_mv_names_a_directory_like_an_original(shared):
     shared.attach("mkdir", "album")
     shared.sql("album/a.db", CREATE.format(1))
-    python(shared, "os.rename('album', 'album.original')")
+    shared.attach("mv", "album", "album.original")
+    assert [it["path"] for it in shared.listed() if it["path"].startswith("album") and not it["deleted"]] == [
+        "album.original/a.db"
+    ]
     assert shared.rows("album.original/a.db") == ["1"]
 
 

@@ -394,5 +394,19 @@ def test_a_stand_by_finds_the_successor_of_a_frozen_leader(hosts, spawn):
         assert program.answer() == [[2]]
 
 
+@pytest.mark.long
+def test_the_log_explains_a_commit_that_another_host_has_overtaken(hosts, spawn):
+    cluster, program = mount_all(hosts(3)), spawn()
+    leader = cluster.leader()
+    host, other = (it for it in cluster.nodes if it is not leader)
+    program.do("reopen", "app", host.folder / "app.db")
+    program.do("sql", "app", CREATE, "BEGIN", INSERT)
+    leader.worker.pause()
+    other.sql("app.db", INSERT)
+    assert program.do("sql", "app", "COMMIT") == IOERR_WRITE
+    host.wait_for_log("nothing was committed")
+    assert program.do("sql", "app", INSERT, COUNT) == [[2]]
+
+
 def test_the_creator_of_a_database_does_not_find_it_renamed(path):
     assert execute("sqlite3", "-cmd", ".log stdout", path, CREATE, INSERT, COUNT).stdout == "1\n"
