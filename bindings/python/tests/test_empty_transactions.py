@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, nullcontext
 
 import pytest
@@ -41,7 +42,7 @@ def test_a_transaction_ends_it(connection, other, pool, run, way):
 
     fail(connection, way)
     fail(connection, way)
-    assert (stored(connection), is_locked(other)) == ([], True)
+    assert (stored(other), is_locked(other)) == ([], True)
     write(connection.transaction(), 1)
     fail(connection, way)
     connection.run_transaction(lambda it: it.execute(INSERT, [2]))
@@ -118,8 +119,8 @@ def test_the_leader_ends_it_for_another_connection(node, database, other, pool, 
         fail(idle)
         assert not has_read or stored(idle) == []
         write(writer, 1)
-        assert pool.submit(stored, idle).result() == [1]
-        pool.submit(write, idle, 2).result()
+        assert not has_read or pool.submit(stored, idle).result() == [1]
+        pool.submit(write, idle.transaction(), 2).result()
         with pytest.raises(db.TransactionLostError) if has_read else nullcontext():
             write(idle, 3)
         write(idle, 4)
@@ -193,3 +194,42 @@ def test_a_thread_that_handles_the_error_of_another_is_told(connection, other, p
     pool.submit(write, connection.transaction(), 1).result()
     with pytest.raises(db.TransactionLostError):
         connection.execute(UPDATE, [9])
+
+
+@pytest.mark.parametrize("replay", [True, pytest.param(False, marks=pytest.mark.long)])
+def test_the_caller_of_a_failed_helper_learns_of_another_connection(node, database, connection, pool, monkeypatch, *, replay):
+    """A replay checks only the reads of its own session."""
+    set_grace(monkeypatch, 0)
+    with closing(db.connect(node, database, replay=replay)) as shared:
+        pool.submit(fail, shared).result()
+        assert stored(shared) == []
+        write(connection, 1)
+        with pytest.raises(db.TransactionLostError):
+            shared.execute(UPDATE, [9])
+
+
+def test_the_caller_of_a_failed_helper_learns_of_lost_rows(connection, pool):
+    with ThreadPoolExecutor(1) as helper, pytest.raises(db.IntegrityError):
+        helper.submit(connection.execute, "INSERT OR FAIL INTO t VALUES (1), (NULL)").result()
+    pool.submit(write, connection.transaction(), 2).result()
+    with pytest.raises(db.OperationalError, match="FAIL had kept"):
+        connection.commit()
+
+
+@pytest.mark.parametrize("sql", ["PRAGMA busy_timeout = 900", "CREATE TEMP TABLE own (a)"])
+def test_a_statement_that_takes_no_lock_does_not_hide_the_loss(connection, pool, sql):
+    fail(connection)
+    pool.submit(write, connection.transaction(), 1).result()
+    connection.execute(sql)
+    assert stored(connection) == [1]
+    with pytest.raises(db.TransactionLostError):
+        connection.execute(UPDATE, [2])
+
+
+def test_rare_reads_do_not_take_the_lock_again_and_again(node, database, connection, other, pool):
+    with closing(db.connect(node, database, replay=True)) as idle:
+        fail(idle)
+        write(connection, 1)
+        assert pool.submit(stored, idle).result() == [1]
+        connection.executescript("CREATE TABLE unrelated (a)")
+        assert (pool.submit(stored, idle).result(), is_locked(other)) == ([1], False)

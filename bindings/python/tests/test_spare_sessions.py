@@ -204,3 +204,22 @@ def test_the_name_of_a_counter_does_not_take_a_query_out_of_its_snapshot(connect
         assert stored(tx) == []
         other.execute(INSERT, [1])
         assert tx.execute(sql).fetchall() == []
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "SELECT a, changes() FROM t",
+        "SELECT last_insert_rowid() IN t",
+        "VALUES (total_changes(), 1 IN t)",
+        "PRAGMA data_version",
+    ],
+)
+def test_a_counter_does_not_take_a_query_out_of_its_snapshot(connection, other, sql):
+    with connection.transaction(read_only=True) as tx:
+        assert stored(tx) == []
+        other.execute(INSERT, [1])
+        for it in (tx, connection):
+            with pytest.raises(db.ProgrammingError, match="before the block"):
+                it.execute(sql)
+        assert stored(tx) == []

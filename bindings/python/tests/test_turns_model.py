@@ -49,7 +49,8 @@ def failovers(cluster):
 
         yield told, numbers
         faults.result()
-        check(observer, told, cluster.status(cluster.leader())["term"] - term)
+        failures_outside = sum(RoughRequest(SEED, number, []).fails_outside for number in told)
+        check(observer, told, cluster.status(cluster.leader())["term"] - term, CLIENTS, failures_outside)
 
 
 def in_threads(cluster, ask):

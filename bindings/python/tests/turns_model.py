@@ -147,15 +147,17 @@ def _next(statements, rows):
         return statements.send(rows)
 
 
-def check(db, told, elections, clients=8):
+def check(db, told, elections, clients=8, failures_outside=0):
     """`told` has the outcome of each request. An election may cost the transactions that are open, and nothing else may."""
-    allowed = {"stored": {2}, "read": {0}, "failed": {0}, "lost": {0}, "lost read": {0}, "cancelled": {0, 2}}
+    allowed = {"stored": {2}, "read": {0}, "failed": {0}, "lost": {0}, "lost read": {0}, "refused": {0}, "cancelled": {0, 2}}
     parts, outcomes = Counter(number for (number,) in db.execute("SELECT request FROM part")), Counter(told.values())
     wrong = {number: (it, parts[number]) for number, it in told.items() if parts[number] not in allowed.get(it, ())}
     assert not wrong, wrong
     assert db.execute("SELECT n FROM counter").fetchall() == [(len(parts),)]
     assert outcomes["lost"] <= elections, outcomes
-    assert outcomes["lost read"] <= elections * clients, outcomes  # each has a session of its own
+    assert outcomes["refused"] <= 2 * failures_outside, outcomes  # the failure's own caller, and the next writer
+    lost_reads = Counter(number % clients for number, it in told.items() if it == "lost read")
+    assert max(lost_reads.values(), default=0) <= elections, lost_reads  # each client's snapshot has a session of its own
     assert min(outcomes["stored"], outcomes["failed"]) > 0, outcomes
 
 
@@ -215,8 +217,10 @@ class RoughRequest(Request):
             assert await Context().run(asyncio.create_task, self.db.execute_fetchall(PARTS, [self.number])) == []
 
     def outcome(self, error=None):
-        """No request depends on the lock of its failed statement, so that loss is no effect of an election."""
-        return repr(error) if "failed statement" in str(error) else super().outcome(error)
+        """The driver cannot know that no request depends on a failed statement's lock. It never refuses a transaction()."""
+        if "failed statement" not in str(error):
+            return super().outcome(error)
+        return "refused" if self.fails_outside or self.form == "block" else repr(error)
 
     async def _write_late(self):
         await asyncio.sleep(self.delay)

@@ -16,7 +16,7 @@ from libdqlitepy._driver.whole import C, Statements, Whole
 from libdqlitepy._sql.inquiries import schema_says_fail
 from libdqlitepy._sql.statement import Statement
 from libdqlitepy._turns import callers, levels, messages
-from libdqlitepy._turns.empty import ANNOUNCEMENT
+from libdqlitepy._turns.empty import ANNOUNCEMENT, FORBID_REPLAY
 from libdqlitepy._turns.repeat import Repeats, refuse_open_transaction
 from libdqlitepy._turns.rules import END, PROBE, Verdict
 from libdqlitepy._turns.scopes import Call, Level, Scope
@@ -29,7 +29,7 @@ class Transactions(Session):
         if self._turns.abandoned():
             yield from self._surely(self._undo_abandoned)
         while (verdict := self._turns.ask(call, in_transaction=self._in_transaction)) in (END, PROBE):
-            if verdict is END or not (yield from self._announce_empty()):
+            if verdict is END or not (yield from self._announce_empty(forbids_replay=call.purpose in ("read", "call"))):
                 yield from self._end_empty()
         return verdict
 
@@ -240,17 +240,19 @@ class Transactions(Session):
     def _note_failure(self, statement: Statement, error: BaseException) -> Steps[None]:
         empty, self._turns.wants_lock = self._turns.empty, False
         if isinstance(error, errors.Error) and error.code:
-            is_empty = self._turns.note_refusal(statement, error, self._session)
+            is_empty = self._turns.note_refusal(statement, self._session)
             if is_empty and error.code not in (errors.NOLEADER, errors.TIMEOUT):  # the call must not wait a second time
                 yield from self._announce_empty()
         empty.attempt = empty.needs_row = None
 
     @procedure
-    def _announce_empty(self) -> Steps[bool]:
+    def _announce_empty(self, *, forbids_replay: bool = False) -> Steps[bool]:
         """Returns False if the transaction is lost, or has blocked others for too long."""
         try:
             guard = yield from self._wait(self._ready(self._open(), True))
             if self._turns.empty.is_open:
+                if forbids_replay:
+                    yield from self._wait(self._try_sql(guard, FORBID_REPLAY))
                 yield from self._wait(self._try_sql(guard, ANNOUNCEMENT))
         except errors.Error:
             self._turns.empty.announced_at = 0.0
@@ -264,12 +266,13 @@ class Transactions(Session):
 
         @procedure
         def end() -> Steps[None]:
-            losers, says_fail = empty.give_up(), empty.says_fail
+            hold, losers, says_fail = empty.give_up(), list(empty.failed), empty.says_fail
             try:
                 yield from self._rollback()
                 if not says_fail and not (yield from self._ask(schema_says_fail())):
                     losers = []
             finally:
+                hold.has_lost_rows |= bool(losers)
                 turns.untold.update(dict.fromkeys(losers, messages.ROWS_LOST))
                 empty.finish(in_transaction=_steps.in_transaction(self._session) == 1)
 

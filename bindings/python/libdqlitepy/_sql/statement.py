@@ -65,8 +65,13 @@ def kind_of(sql: str) -> Kind:
 
 
 def needs_own_session(sql: str) -> bool:
-    """Whether a query asks for a counter that differs between sessions. A false match would take it out of its snapshot."""
+    """Whether a query asks for a counter that differs between sessions."""
     return bool(_MAY_COUNT.search(sql) and _COUNTER.search(_TEXT_OR_COMMENT.sub(r" \1\2\3 ", sql)))
+
+
+def may_read_database(sql: str) -> bool:
+    """A query can name a table only after FROM or IN."""
+    return not {"FROM", "IN", "PRAGMA"}.isdisjoint(map(str.upper, _TOKEN.findall(sql)))
 
 
 def says_fail(sql: str) -> bool:

@@ -1,13 +1,16 @@
 """Follows an implicit transaction in which every change has failed. It has the write lock, and perhaps nobody will end it.
 
-So transaction() may end it, and the leader may for another writer. But the threads and tasks whose changes have failed, its
-*members*, may have caught the error, and may read and update under that lock. They get a moment for that. Later, a member's
-next change is refused if it may depend on the lock.
+So transaction() may end it, and the leader may for another writer. But the program may have caught the error, and may read and
+update under that lock, in any thread or task. It gets a moment for that. Later, one rule applies to the calls outside
+transaction() and run_transaction: if the lock is lost and anybody has read since the failure,
+each *member's* next change fails.
+
+The members are the connection, whoever uses it next, and each thread or task that has failed or read. So neither a helper
+escapes the error, nor does a stranger take it away from a reader.
 """
 
 from __future__ import annotations
 
-import sys
 import weakref
 
 from libdqlitepy import _turns, errors
@@ -18,102 +21,112 @@ from libdqlitepy._turns.scopes import Call
 # Lets the leader end the transaction once it has been idle for 2 s while another writer waits. It fails once shorter pauses
 # add up to that, as between a server's later requests.
 ANNOUNCEMENT = "SELECT 'dqlitepy: empty transaction'"
+# The library replays no transaction that has read this. Otherwise each later request's query would take the lock again.
+FORBID_REPLAY = "PRAGMA data_version"
 _SURELY_ALIVE_S = 1.0
 # From the latest failure. A read is a sign that the program continues.
 _GRACE_S, _GRACE_AFTER_READ_S = 0.2, 0.8
+_FORGET_AGAIN_S = 1.0
 
 
-class _Member:
-    has_lock = True
-    has_read = has_read_under_lock = False
+class Hold:
+    """The write lock of one empty transaction."""
 
-    def __init__(self, sql: str) -> None:
-        self.sql = sql
-        self.errors: weakref.WeakSet[BaseException] = weakref.WeakSet()
+    is_lost = has_read = has_read_under_lock = False
+    has_lost_rows = False  # that FAIL may have kept
 
 
 class EmptyTransaction:
     def __init__(self) -> None:
         self.is_open = False
-        self.members: dict[callers.Caller, _Member] = {}
-        """With those of earlier transactions that have yet to learn of their loss."""
+        self.members: dict[callers.Caller, Hold] = {}
+        """With those of earlier transactions that have yet to learn of their loss. Readers join without any lock."""
+        self._connection: callers.Caller = weakref.ref(self)
+        self.failed: dict[callers.Caller, None] = {}
+        """Those whose changes have failed in the open transaction."""
         self.says_fail = False
         """Whether a statement had OR FAIL, and so may have kept rows."""
         self.attempt: Statement | None = None
         """The running statement, if it would be its transaction's first change."""
         self.needs_row: Statement | None = None
         """The running UPDATE, if its caller has concluded from a failure that the row exists."""
-        self._failed_at = self._grace = self.announced_at = 0.0
+        self._failed_at = self._grace = self.announced_at = self._forget_at = 0.0
 
-    def note_failure(self, statement: Statement, error: errors.Error) -> None:
-        callers.forget_ended(self.members)
-        self.members.setdefault(callers.task_or_thread(), _Member(statement.sql)).errors.add(error)
+    def note_failure(self, statement: Statement) -> None:
+        callers.forget_ended(self.failed)
+        self.failed[caller := callers.task_or_thread()] = None
+        if not (hold := self.members.get(self._connection)) or hold.is_lost:
+            hold = self.members[self._connection] = Hold()
+        self.members[caller] = hold
         self.says_fail |= says_fail(statement.sql)
         self._failed_at, self._grace = _turns.monotonic(), _GRACE_S
         self.is_open = self.attempt is statement  # unless a nested call has come between
 
-    def admit_handler(self, call: Call) -> None:
-        """Whoever handles a member's error continues its work, as after `asyncio.wait_for` or `Future.result`."""
-        if isinstance(error := sys.exc_info()[1], errors.Error):
-            for member in self.members.copy().values():
-                if error in member.errors:
-                    member.errors.discard(error)
-                    self.members.setdefault(call.caller, _Member(member.sql)).has_lock &= member.has_lock
-
     def note_read(self, call: Call) -> None:
         if self.is_in_use(call):
             self._grace = _GRACE_AFTER_READ_S
-        if member := self.members.get(call.caller):
-            member.has_read = True
-            member.has_read_under_lock |= member.has_lock
+        if (own := self.members.get(call.caller)) and own.is_lost:
+            own.has_read = True
+        if hold := self.members.get(self._connection):
+            hold.has_read = True
+            if not (own and own.is_lost):
+                self.members[call.caller] = hold
+
+    def _losses(self) -> dict[callers.Caller, Hold]:
+        own = (self._connection, callers.task_or_thread())
+        return {member: hold for member in own if (hold := self.members.get(member)) and hold.is_lost}
 
     def note_fresh_start(self) -> None:
         """The caller no longer relies on a lock that it has lost."""
-        self._take_loss()
+        for member in self._losses():
+            self.members.pop(member, None)
+
+    def _refuse(self, hold: Hold, *, has_read: bool) -> None:
+        if has_read or hold.has_lost_rows:
+            self.note_fresh_start()
+            raise errors.OperationalError(messages.ROWS_LOST) if hold.has_lost_rows else lock_lost()
 
     def note_commit(self) -> None:
         """A query may have written too, through the function of an extension."""
-        if (member := self._take_loss()) and member.has_read_under_lock:
-            raise lock_lost()
-
-    def _take_loss(self) -> _Member | None:
-        member = self.members.get(caller := callers.task_or_thread())
-        return self.members.pop(caller, None) if member and not member.has_lock else None
+        for hold in self._losses().values():
+            self._refuse(hold, has_read=hold.has_read_under_lock)
+        self.note_fresh_start()
 
     def note_change(self, statement: Statement | None = None) -> None:
-        """Raises if the change may depend on a lock that its caller has lost."""
-        if member := self._take_loss():
-            # The failed statement itself has run without the lock before, as it does in a handler's next request.
-            if member.has_read_under_lock or (member.has_read and not (statement and statement.sql == member.sql)):
-                raise lock_lost()
-            if statement and statement.kind.verb == "UPDATE":
+        """Raises if the change may depend on a lock that is lost."""
+        losses = self._losses()
+        for hold in losses.values():
+            self._refuse(hold, has_read=hold.has_read)
+        if losses and statement and statement.kind.changes:  # others may leave later reads without a transaction
+            self.note_fresh_start()
+            if statement.kind.verb == "UPDATE":
                 self.needs_row = statement
         self.attempt, self.is_open = statement if self.is_open else None, False
-
-    def has_member(self, call: Call) -> bool:
-        return bool((member := self.members.get(call.caller)) and member.has_lock)
 
     def is_in_use(self, call: Call) -> bool:
         """Whether another member may be about to continue. Endless failures must not keep the call waiting."""
         end = min(self._failed_at + self._grace, call.since + min(_GRACE_AFTER_READ_S, call.timeout / 2))
-        others = [caller for caller, it in self.members.copy().items() if it.has_lock and caller != call.caller]
+        others = self.failed.copy().keys() - {call.caller}
         return bool(self.announced_at) and _turns.monotonic() < end and bool(others or call.purpose == "read")
 
     def may_have_expired(self) -> bool:
         return _turns.monotonic() > self.announced_at + _SURELY_ALIVE_S
 
-    def give_up(self) -> list[callers.Caller]:
-        """Returns the members that lose the lock."""
-        losers = {caller: it for caller, it in self.members.copy().items() if it.has_lock}
-        for member in losers.values():
-            member.has_lock = False
-        return list(losers)
+    def give_up(self) -> Hold:
+        hold = self.members.setdefault(self._connection, Hold())
+        hold.is_lost, hold.has_read_under_lock = True, hold.has_read
+        return hold
 
     def finish(self, *, in_transaction: bool) -> None:
         """Follows the end of any call."""
-        if not (self.is_open and in_transaction):
-            self.is_open, self.says_fail, self.announced_at = False, False, 0.0
-            self.members = {caller: it for caller, it in self.members.copy().items() if not it.has_lock and caller()}
+        if self.failed and not (self.is_open and in_transaction):
+            self.is_open, self.says_fail, self.announced_at, self._forget_at = False, False, 0.0, 0.0
+            self.failed = {}
+        if (now := _turns.monotonic()) >= self._forget_at:  # not each time, because thousands of tasks may have read
+            for member, hold in self.members.copy().items():
+                if not member() or not (hold.is_lost or self.is_open):
+                    self.members.pop(member, None)
+            self._forget_at = now + _FORGET_AGAIN_S
 
 
 def lock_lost() -> errors.Error:

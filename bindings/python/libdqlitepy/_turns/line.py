@@ -6,6 +6,7 @@ from itertools import chain
 
 from libdqlitepy import _steps, _turns, errors
 from libdqlitepy._sql.porting import warn
+from libdqlitepy._sql.statement import kind_of
 from libdqlitepy._turns import blocks, levels, messages, rules
 from libdqlitepy._turns.membership import continued
 from libdqlitepy._turns.ownership import Ownership
@@ -47,9 +48,9 @@ class Turns(Ownership):
             while (live := scope.live()).snapshot and not live.is_lost:
                 scope = live.parent or self.outside
         call = Call(scope, self.scopes.origin(), named, purpose, timeout=timeout, since=since)
-        if self.empty.members and purpose in ("read", "change"):
-            self.empty.admit_handler(call)
-            if purpose == "read" and not scope.snapshot:
+        if self.empty.members and isinstance(sql, str) and not self.has_own_transaction(scope.live()):
+            kind = kind_of(sql)
+            if kind.reads or (kind.verb == "PRAGMA" and not kind.writes):
                 self.empty.note_read(call)
         return call
 
@@ -69,8 +70,6 @@ class Turns(Ownership):
         if verdict is WAIT:
             self._enqueue(call, scope, in_transaction)
             return WAIT
-        if self.empty.members and call.purpose == "begin":
-            self.empty.note_fresh_start()
         if call.purpose == "rollback":
             if scope.snapshot:
                 scope.snapshot.lose()

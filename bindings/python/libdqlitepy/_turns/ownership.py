@@ -35,6 +35,10 @@ class Ownership:
         self.active_at = _turns.monotonic()
         self.owner, self.patient_until = block, self.active_at + _turns.PATIENCE_S
 
+    def has_own_transaction(self, scope: Scope | None) -> bool:
+        """Whether it is a transaction() or run_transaction, which never continues the transaction of a failed statement."""
+        return isinstance(scope, Level) or bool(self.repeats and scope and scope is self.owner)
+
     def note_time(self, scope: Scope | None, began: float) -> None:
         """Follows work of a scope inside the driver, which ends now."""
         now = _turns.monotonic()
@@ -69,7 +73,7 @@ class Ownership:
     def note_change(self, session: int, statement: Statement | None = None) -> None:
         self._note_writer(session, statement)
         self.empty.attempt = None
-        if self.empty.members:
+        if self.empty.members and not self.has_own_transaction(self.running):
             self.empty.note_change(statement)
 
     def _note_writer(self, session: int, statement: Statement | None = None) -> None:
@@ -93,13 +97,13 @@ class Ownership:
             if scope is not self.outside:
                 self.claim(scope)
 
-    def note_refusal(self, statement: Statement, error: errors.Error, session: int) -> bool:
+    def note_refusal(self, statement: Statement, session: int) -> bool:
         """Follows a change that the library has refused. Returns whether that has left an empty transaction."""
         if self._joining is statement and self.running is self.outside:
             self.writers.discard(self.outside)
         if self.owner or self.empty.attempt is not statement or _steps.in_transaction(session) != 1:
             return False
-        self.empty.note_failure(statement, error)
+        self.empty.note_failure(statement)
         return True
 
     def check_commit(self) -> None:
@@ -107,7 +111,7 @@ class Ownership:
             raise scope.loss()
         if isinstance(scope, Level) and not scope.is_left:
             raise errors.ProgrammingError(messages.ENDS_ITSELF)
-        if self.empty.members:
+        if self.empty.members and not self.has_own_transaction(scope):
             self.empty.note_commit()
 
     def note_rollback(self) -> None:
@@ -119,7 +123,10 @@ class Ownership:
         """For a caller that rolls back anyway."""
         if self.untold or self.empty.members:
             self.untold.pop(callers.task_or_thread(), None)
-            self.empty.note_fresh_start()
+            scope = self.scopes.current()
+            # A failed run_transaction may have ceased to be the owner.
+            if scope is self.outside or not (self.repeats or isinstance(scope, Level)):
+                self.empty.note_fresh_start()
 
     def tell_loss(self) -> None:
         callers.forget_ended(self.untold)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from enum import Enum, auto
 
 from libdqlitepy import _turns, errors
-from libdqlitepy._sql.statement import kind_of, needs_own_session
+from libdqlitepy._sql.statement import kind_of, may_read_database, needs_own_session
 from libdqlitepy._turns import blocks, messages
 from libdqlitepy._turns.ownership import Ownership
 from libdqlitepy._turns.scopes import Block, Call, Level, Purpose, Scope, read_only_error
@@ -40,8 +40,7 @@ _TABLE = {
     "related block":         (TAKE,   RUN,        TAKE,   TAKE,     RUN,     TAKE,     TAKE),
     "absent block":          (SEIZE,  SPARE,      SEIZE,  SEIZE,    WAIT,    SEIZE,    SEIZE),
     "implicit":              (RUN,    SPARE,      RUN,    RUN,      WAIT,    RUN,      RUN),
-    "empty":                 (SPARE,  SPARE,      PROBE,  PROBE,    END,     PROBE,    RUN),
-    "own empty":             (PROBE,  SPARE,      PROBE,  PROBE,    END,     PROBE,    RUN),
+    "empty":                 (PROBE,  SPARE,      PROBE,  PROBE,    END,     PROBE,    RUN),
 }
 # fmt: on
 
@@ -84,9 +83,8 @@ def _situation(turns: Ownership, owner: Scope | None, call: Call, in_transaction
         return _situation_of_block(turns, owner, call)
     if not turns.empty.is_open:
         return "own" if blocks.has_written_last(turns, call) else "implicit"
-    if turns.empty.is_in_use(call):
-        return "implicit"
-    return "own empty" if turns.empty.has_member(call) else "empty"
+    # Even a stranger's query joins it: a replay could not check one that has run on a spare.
+    return "implicit" if turns.empty.is_in_use(call) else "empty"
 
 
 def _situation_of_block(turns: Ownership, owner: Scope, call: Call) -> str:
@@ -138,5 +136,9 @@ def refusal(call: Call) -> errors.Error:
 def purpose_of(sql: str, scope: Scope) -> Purpose:
     kind = kind_of(sql)
     if kind.reads or (scope.snapshot and kind.verb in ("PRAGMA", "EXPLAIN", "") and not kind.writes):
-        return "call" if needs_own_session(sql) else "read"
+        if not needs_own_session(sql):
+            return "read"
+        if scope.snapshot and may_read_database(sql):
+            raise errors.ProgrammingError(messages.COUNTER_IN_SNAPSHOT)
+        return "call"
     return "commit" if scope.snapshot and kind.verb in ("COMMIT", "END", "ROLLBACK") else "change"

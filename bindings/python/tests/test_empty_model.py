@@ -1,0 +1,130 @@
+"""A program catches a failed INSERT, reads a counter and raises it, while other requests take its lock between any two steps.
+
+Any thread or task may run each step. No update may be lost, and nobody may be refused unless the lock was taken.
+"""
+
+import asyncio
+import os
+import random
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+
+import pytest
+import shared_connections
+from shared_connections import INSERT, stored
+from support.seeds import chosen_seed
+
+import libdqlitepy as db
+from libdqlitepy._turns import empty
+
+other, run = shared_connections.other, shared_connections.run  # fixtures
+
+ROUNDS = int(os.environ.get("DQLITEPY_TEST_REQUESTS", "150"))
+READS = ["SELECT a FROM t", "SELECT a + 0 * changes() FROM t", "PRAGMA user_version"]
+RAISE = "UPDATE t SET a = a + 1"
+
+
+class Threads:
+    def __init__(self, shared):
+        self.shared = shared
+
+    async def call(self, function, *, elsewhere):
+        if not elsewhere:
+            return function(self.shared)
+        with ThreadPoolExecutor(1) as helper:
+            return helper.submit(function, self.shared).result()
+
+    @staticmethod
+    def rows(it, sql):
+        cursor = it.execute(sql)
+        return cursor.description and cursor.fetchall()
+
+    @staticmethod
+    def transaction(it, work):
+        with it.transaction() as tx:
+            work(tx)
+
+
+class Tasks(Threads):
+    async def call(self, function, *, elsewhere):
+        return await (asyncio.create_task(function(self.shared)) if elsewhere else function(self.shared))
+
+    @staticmethod
+    def rows(it, sql):
+        return it.execute_fetchall(sql)
+
+    @staticmethod
+    async def transaction(it, work):
+        async with it.transaction() as tx:
+            await work(tx)
+
+
+class Round:
+    def __init__(self, driver, dice, count):
+        self.driver, self.dice, self.count = driver, dice, count
+        self.is_taken, self.steps = False, []
+
+    async def execute(self, sql, *, elsewhere):
+        self.steps.append((sql, elsewhere))
+        return await self.driver.call(lambda it: self.driver.rows(it, sql), elsewhere=elsewhere)
+
+    async def transact(self, form, script):
+        def request(it):
+            if form == "run_transaction":
+                return it.run_transaction(lambda tx: tx.executescript(script))
+            return self.driver.transaction(it, lambda tx: tx.executescript(script))
+
+        self.is_taken, elsewhere = True, self.dice.random() < 0.7  # one thread of a pool serves many requests
+        self.steps.append((form, script, elsewhere))
+        await self.driver.call(request, elsewhere=elsewhere)
+
+    async def disturb(self):
+        while self.dice.random() < 0.5:
+            form = self.dice.choice(["transaction", "run_transaction", "read"])
+            if form == "read":
+                assert await self.execute(READS[0], elsewhere=True) == [(self.count,)]
+            elif self.dice.random() < 0.3:
+                with pytest.raises(db.IntegrityError):
+                    await self.transact(form, "INSERT OR ROLLBACK INTO t VALUES (NULL)")
+            else:
+                self.count += 1
+                await self.transact(form, f"{RAISE}; PRAGMA user_version = {self.count}")
+
+    async def play(self):
+        fails, reads, updates = (self.dice.random() < 0.5 for _ in range(3))  # whether a helper does that
+        with pytest.raises(db.IntegrityError):
+            await self.execute("INSERT INTO t VALUES (NULL)", elsewhere=fails)
+        await self.disturb()
+        [(seen,)] = await self.execute(self.dice.choice(READS), elsewhere=reads)
+        await self.disturb()
+        if self.is_taken and not updates and not (fails and reads) and self.dice.random() < 0.5:
+            with suppress(db.TransactionLostError):  # a stranger is told first
+                await self.execute("UPDATE t SET a = a", elsewhere=True)
+            await self.driver.call(lambda it: it.rollback(), elsewhere=True)
+        try:
+            await self.execute(f"UPDATE t SET a = {seen + 1}", elsewhere=updates)
+        except db.TransactionLostError:
+            assert self.is_taken, self.steps
+            await self.driver.call(lambda it: it.rollback(), elsewhere=False)
+            return "refused"
+        self.count += 1
+        await self.execute(f"PRAGMA user_version = {self.count}", elsewhere=updates)
+        await self.driver.call(lambda it: it.commit(), elsewhere=updates)
+        return "stored"
+
+
+@pytest.mark.parametrize("driver", [Threads, Tasks])
+def test_no_update_is_lost(connection, other, run, monkeypatch, driver):
+    async def work(shared):
+        dice, outcomes = random.Random(chosen_seed(1)), Counter()
+        for _ in range(ROUNDS):
+            game = Round(driver(shared if driver is Tasks else connection), dice, *stored(other))
+            outcomes[await game.play()] += 1
+            assert stored(other) == [game.count], game.steps
+        assert set(outcomes) == {"stored", "refused"}
+
+    for name in ("_GRACE_S", "_GRACE_AFTER_READ_S"):
+        monkeypatch.setattr(empty, name, 0)
+    other.execute(INSERT, [0])
+    run(work)
