@@ -131,11 +131,11 @@ extern "C" fn glue_monitor_count_statement(node: Node, times: &Times, writes: bo
 /// Notes a statement that has succeeded inside a transaction. True: it has to fail, so that its client gives the write lock up.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_monitor_note_success(times: &mut Times, writes: bool, sql: *const c_char) -> bool {
-    // SAFETY: the glue passes NULL or a C string.
     let text = || {
         if sql.is_null() {
             c""
         } else {
+            // SAFETY: the glue passes NULL or a C string.
             unsafe { CStr::from_ptr(sql) }
         }
     };

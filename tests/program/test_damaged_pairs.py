@@ -58,14 +58,7 @@ def harm(path, kind, rng):
         at = damage.position(data, rng) // 4096 * 4096
         path.write_bytes((data[:at] + BAD * 512 + data[at + 4096 :])[: len(data)])
     else:
-        data = path.read_bytes()
-        results = (damage.KINDS[kind](data, rng) for _ in range(1000))
-        # A node would dial a changed address, which may be a stranger's.
-        damage.put(path, next(it for it in results if addresses_in(it or b"") <= addresses_in(data)))
-
-
-def addresses_in(data):
-    return set(re.findall(rb"Address:.*", data))
+        damage.put(path, damage.KINDS[kind](path.read_bytes(), rng))
 
 
 def insert(cluster, numbers):

@@ -51,7 +51,7 @@ impl Session {
             match self.execute(&effect, &mut Call::Whole(whole, answers), deadline) {
                 // A variant of the statement may succeed. The next attempt must not see this one's last rowid.
                 Err(error) if [code::ERROR as i32, READ_ONLY].contains(&error.sqlite_code()) => {
-                    self.leader.forget_pragmas()
+                    self.leader.forget_pragmas();
                 }
                 done => return done.map(drop),
             }

@@ -53,18 +53,14 @@ pub(crate) fn run(background: &Background, instance: &Weak<Instance>) {
         } else if background.joined() {
             // Once for all of it: each time the engine is asked wakes two threads.
             known.moves = node.callbacks().moves();
-            if let Ok(status) = node.status() {
-                match background.call(|slot| Ok(known.end_if_split(&node, &status, slot))) {
-                    Ok(false) => {
-                        let done = background.call(|slot| look_after(&node, &status, &mut known, slot));
-                        let checked = background.call(|slot| known.checks.run(&node, &status, slot));
-                        let wants_to_lead = background.call(|slot| Ok(known.leadership.look(&node, &status, slot)));
-                        at_rest = done.and(checked).and(wants_to_lead).is_ok_and(|wants| !wants)
-                            && known.is_at_rest(&node, &status);
-                    }
-                    // It stops.
-                    Ok(true) | Err(_) => {}
-                }
+            if let Ok(status) = node.status()
+                && let Ok(false) = background.call(|slot| Ok(known.end_if_split(&node, &status, slot)))
+            {
+                let done = background.call(|slot| look_after(&node, &status, &mut known, slot));
+                let checked = background.call(|slot| known.checks.run(&node, &status, slot));
+                let wants_to_lead = background.call(|slot| Ok(known.leadership.look(&node, &status, slot)));
+                at_rest =
+                    done.and(checked).and(wants_to_lead).is_ok_and(|wants| !wants) && known.is_at_rest(&node, &status);
             }
         } else {
             background.set_joined(background.call(|slot| join::attempt(&node, slot)));
