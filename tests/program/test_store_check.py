@@ -187,12 +187,12 @@ def test_the_lifecycle_rules_match_only_heartbeats_and_leases(node: Cluster, fol
     Path("new").mkdir()
     with servers(Path("new").resolve(), 1, "--restore-from", folder.name, "--backup", folder.name) as new, Follower(new, folder):
         wait_until(lambda: all(any(folder.root.glob(it)) for it in ("v1/.lease.json", "notes/peers/*.json")), 30, "the leases")
-    sizes = {f"db/{path.relative_to(folder.root)}": path.stat().st_size for path in folder.root.rglob("*") if path.is_file()}
+    sizes = {f"shop/{path.relative_to(folder.root)}": path.stat().st_size for path in folder.root.rglob("*") if path.is_file()}
     matched = {
         name
         for name in sizes
         for it in filters
         if name.startswith(it["Prefix"]) and sizes[name] > it.get("ObjectSizeGreaterThan", -1)
     }
-    assert matched == {name for name in sizes if name.endswith((".heartbeat", ".single", ".json"))} - {"db/notes/owners.json"}
+    assert matched == {name for name in sizes if name.endswith((".heartbeat", ".single", ".json"))} - {"shop/notes/owners.json"}
     assert any(name.endswith(".descends") for name in sizes)
