@@ -83,6 +83,8 @@ pub enum Detail {
     Stopped,
     /// Another node or socket has the data directory or the port.
     InUse,
+    /// A lone node has yielded to another cluster. No automatic restart may follow, which could succeed while that cluster is down.
+    Yielded,
 }
 
 /// The library's error type: a kind, a human-readable message, and SQLite's extended result code (0 = none).

@@ -26,7 +26,6 @@ use crate::node::directory::{files, lock_watch};
 use crate::node::handle::{Node, Phase, destroyed};
 use crate::node::instance::end_of_drain;
 use crate::node::launch::complete;
-use crate::node::membership::lone_node::is_verdict;
 use crate::sys;
 
 /// The interval between attempts to start the node.
@@ -183,7 +182,7 @@ impl Keeper {
                 }
                 None => self.set(Place::Unshared),
                 Some(Ok(())) => (goal, pause) = (Goal::Serve, PAUSE),
-                Some(Err(error)) if goal != Goal::Serve || self.is_leaving() || is_verdict(&error) => {
+                Some(Err(error)) if goal != Goal::Serve || self.is_leaving() || error.detail() == Detail::Yielded => {
                     return Err(error);
                 }
                 // The other process is exiting, or has no keeper and has started at the same time.
@@ -270,7 +269,7 @@ impl Keeper {
         }
         self.claims.withdraw();
         if let Err(error) = self.node.connector() {
-            if is_verdict(&error) {
+            if error.detail() == Detail::Yielded {
                 return Err(error);
             }
             log::error(format_args!(

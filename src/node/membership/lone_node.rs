@@ -28,8 +28,6 @@ const LOOK: Duration = Duration::from_millis(600);
 /// The same for a start that cannot continue without their answers.
 const LONG_LOOK: Duration = Duration::from_secs(2);
 
-const FOUNDED: &str = "this node founded a cluster of its own";
-
 /// A separate cluster that contains a node from this node's configured address list. `find` reports it while this node is the
 /// only member of its own cluster.
 pub(crate) struct OtherCluster {
@@ -63,7 +61,8 @@ impl OtherCluster {
             Some(Err(error)) => self
                 .verdict
                 .with(format!("a restart will forget this refusal: {error}")),
-        };
+        }
+        .with_detail(Detail::Yielded);
         // At once, because the engine would still acknowledge the writes of other processes.
         node.close_listener();
         node.callbacks().lose(verdict.clone());
@@ -259,17 +258,13 @@ fn verdict(node: &Instance, is_empty: bool, other: &Report, survey: &Survey) -> 
         .chain(silent)
         .collect();
     Error::misuse(format!(
-        "{FOUNDED} ({me}) while {} belongs to another one ({}); it serves no more, because clusters cannot be merged: {}. What to \
-         do: stop this host's program, rename {dir}, and start it with an empty data directory, into which you copy only the \
-         *.crt and *.key files, if any. It then joins the other cluster. `dqlitepy extract RENAMED FOLDER` saves what was written \
-         here as SQLite files. To keep this host's data instead, stop all hosts, and empty the others in that way",
+        "this node founded a cluster of its own ({me}) while {} belongs to another one ({}); it serves no more, because \
+         clusters cannot be merged: {}. What to do: stop this host's program, rename {dir}, and start it with an empty data \
+         directory, into which you copy only the *.crt and *.key files, if any. It then joins the other cluster. \
+         `dqlitepy extract RENAMED FOLDER` saves what was written here as SQLite files. To keep this host's data instead, \
+         stop all hosts, and empty the others in that way",
         other.address,
         list(&other.members),
         hosts.join(", ")
     ))
-}
-
-/// Returns true for a verdict of `find`. No automatic restart may follow it, which would succeed whenever the other host is down.
-pub(crate) fn is_verdict(error: &Error) -> bool {
-    error.kind() == Kind::Misuse && error.message().starts_with(FOUNDED)
 }

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use crate::client::{ClusterId, Connector, Report, Role, Survey, WakeSlot, proven_successor};
 use crate::engine::Status;
-use crate::error::{Error, Result};
+use crate::error::{Detail, Error, Result};
 use crate::limits;
 use crate::log;
 use crate::metrics::Metrics;
@@ -46,14 +46,21 @@ const LOST_AFTER: u32 = 2;
 /// cluster answers. Fails if a forced recovery has replaced this node's cluster with a new one. `known` is the content of
 /// info.yaml.
 pub(crate) fn before_start(config: &Config, known: Option<&Entry>) -> Result<Vec<String>> {
-    let (Some(me), Some(id)) = (known, ClusterIdentity::load(&config.dir).id()) else {
+    let identity = ClusterIdentity::load(&config.dir);
+    let (Some(me), Some(id)) = (known, identity.id()) else {
         return Ok(Vec::new());
     };
     if config.goal == Goal::Recover {
         return Ok(Vec::new());
     }
     if let Some((reason, advice)) = cluster_identity::replacement(&config.dir) {
-        return Err(Error::misuse(format!("{reason}; {advice}")));
+        // A recovery replaces only a cluster that has had another member.
+        let detail = if identity.is_alone() {
+            Detail::Yielded
+        } else {
+            Detail::None
+        };
+        return Err(Error::misuse(format!("{reason}; {advice}")).with_detail(detail));
     }
     let members = files::load_cluster(&config.dir).into_iter().map(|it| it.address);
     let others: Vec<String> = members.filter(|address| *address != me.address).collect();
