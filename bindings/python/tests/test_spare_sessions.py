@@ -18,6 +18,7 @@ from libdqlitepy._driver import spares
 other, pool, run = shared_connections.other, shared_connections.pool, shared_connections.run  # fixtures
 
 ALL = "SELECT a FROM t"
+VERSION = "SELECT * FROM pragma_data_version"  # a read-only transaction allows no PRAGMA statement
 WIDE = "WITH RECURSIVE n(i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM n LIMIT 50) SELECT i, zeroblob(30000) FROM n"
 ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 0 UNION ALL SELECT i FROM n) SELECT count(*) FROM n"
 
@@ -116,7 +117,7 @@ def test_a_snapshot_is_a_transaction(connection):
     with connection.transaction(read_only=True) as tx:
         with connection, tx.transaction(read_only=True) as inner:
             rows = inner.execute(WIDE)
-        assert connection.in_transaction
+        assert (connection.in_transaction, connection.state().in_transaction) == (True, True)
         for change in (tx.execute, tx.executescript, connection.execute, connection.load_script):
             with pytest.raises(db.OperationalError, match="read_only"):
                 change("DELETE FROM t")
@@ -209,17 +210,81 @@ def test_the_name_of_a_counter_does_not_take_a_query_out_of_its_snapshot(connect
 @pytest.mark.parametrize(
     "sql",
     [
-        "SELECT a, changes() FROM t",
-        "SELECT last_insert_rowid() IN t",
-        "VALUES (total_changes(), 1 IN t)",
-        "PRAGMA data_version",
+        "SELECT a, changes(), CHANGES ( /* ) */ ), 'changes()', 1 AS \"changes()x\" FROM t",
+        "SELECT a, 1-last_insert_rowid() FROM t WHERE rowid >= last_insert_rowid()",
+        "SELECT * FROM (SELECT[changes](), `total_changes`()n FROM t) ORDER BY total_changes()",
+        "VALUES (total_changes(), 1 IN t, last_insert_rowid() IN t)",
+        "SELECT a, (SELECT count(*) FROM main.pragma_data_version()), changes() FROM t",
+        "/**/with recursive n AS (SELECT a FROM t) SELECT a, pragma_data_version.data_version > 0 FROM n, pragma_data_version",
     ],
 )
-def test_a_counter_does_not_take_a_query_out_of_its_snapshot(connection, other, sql):
+def test_a_snapshot_has_the_counters_of_its_connection(connection, other, pool, sql):
+    def result(it):
+        cursor = it.execute(sql)
+        return cursor.description, cursor.fetchall()
+
+    connection.executescript("INSERT INTO t VALUES (7); INSERT INTO t (rowid, a) VALUES (9, 8), (-5, -5)")
+    expected = result(connection)
     with connection.transaction(read_only=True) as tx:
-        assert stored(tx) == []
+        assert len(stored(tx)) == 3
         other.execute(INSERT, [1])
-        for it in (tx, connection):
-            with pytest.raises(db.ProgrammingError, match="before the block"):
-                it.execute(sql)
-        assert stored(tx) == []
+        assert result(tx) == expected
+        pool.submit(write, connection.transaction(), 2).result()
+        assert result(connection) == expected
+
+
+def test_a_tasks_snapshot_has_the_counters_too(run):
+    async def work(shared):
+        await write_async(shared, 7, 8)
+        shared.row_factory = db.Row
+        async with shared.transaction(read_only=True) as tx:
+            assert (await tx.execute_fetchall(VERSION))[0]["data_version"]
+            assert (await shared.state()).in_transaction
+            return await tx.execute_fetchall("SELECT a, changes() FROM t WHERE rowid = last_insert_rowid() - ?", [1])
+
+    assert [dict(row) for row in run(work)] == [{"a": 7, "changes()": 1}]
+
+
+def test_a_data_version_stands_for_one_state(connection, other, pool):
+    def use_cache():
+        rows = stored(connection)
+        assert cache.setdefault(connection.execute(VERSION).fetchone(), rows) == rows
+
+    def overtaken():
+        stored(connection)
+        other.execute(INSERT, [1])
+        use_cache()
+        assert connection.execute(VERSION).fetchone() in cache
+        pool.submit(write, connection.transaction(read_only=True), then=use_cache).result()
+
+    cache = {}
+    for _ in range(3):
+        write(connection.transaction(read_only=True), then=overtaken)
+        use_cache()
+
+
+def write_on_spare(connection, value):
+    """The driver sends only queries there, but the function of an extension can write in one."""
+    connection._spares.at(0, connection)._run(f"INSERT INTO t VALUES ({value})")
+
+
+def test_a_spare_has_the_fence_of_its_connection(connection, other):
+    write_on_spare(connection, 1)
+    with other.lease("job") as lease:
+        connection.set_lease(lease)
+        write_on_spare(connection, 2)
+    with pytest.raises(db.LeaseLostError):
+        write_on_spare(connection, 3)
+    connection.set_lease(None)
+    write_on_spare(connection, 4)
+    assert stored(other) == [1, 2, 4]
+
+
+def test_a_spare_has_the_restriction_of_its_connection(connection, other):
+    with connection.transaction(read_only=True), pytest.raises(db.ProgrammingError, match="transaction"):
+        connection.restrict("read_only")
+    write_on_spare(connection, 1)
+    connection.restrict("read_only")
+    with pytest.raises(db.OperationalError) as refusal:
+        write_on_spare(connection, 2)
+    assert (refusal.value.sqlite_errorname, stored(other)) == ("SQLITE_READONLY", [1])

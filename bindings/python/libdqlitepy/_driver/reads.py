@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from contextlib import suppress
 from functools import partial
 
@@ -10,6 +11,8 @@ from libdqlitepy._driver.cursor import BaseCursor
 from libdqlitepy._driver.procedures import Steps, procedure
 from libdqlitepy._driver.session import Session
 from libdqlitepy._driver.spares import FOR_SNAPSHOTS
+from libdqlitepy._row import description_of
+from libdqlitepy._sql.counters import DATA_VERSION, FilledQuery, counters_of
 from libdqlitepy._sql.statement import Parameters
 from libdqlitepy._turns import messages
 from libdqlitepy._turns.scopes import Level, Purpose, Snapshot, read_only_error
@@ -19,6 +22,9 @@ _NO_SPARE = (
     f"{FOR_SNAPSHOTS} read-only transactions have stayed open on this connection for {{:g}} s: close the generators that "
     "have them, or use another connection"
 )
+# Each snapshot gets a new one, above those of sessions, so that no cache misses a change: two sessions can have the same
+# version for different data, and the connection's may be newer than the snapshot.
+_data_versions = itertools.count(2**52)
 
 
 def may_use_spare(main: Session, named: Level | None, purpose: Purpose, sql: object = None) -> bool:
@@ -37,15 +43,30 @@ def execute(main: Session, cursor: BaseCursor, sql: str, parameters: Parameters)
         if snapshot and source is not main and not (snapshot.spare and source._in_transaction):
             snapshot.lose()
             return False
-        yield from source._wait(cursor._execute(source, sql, parameters))
+        yield from source._wait(cursor._execute(source, query.sql if query else sql, parameters))
+        if query and cursor.description:
+            cursor.description = description_of([query.original_name(column[0]) for column in cursor.description])
         return True
 
     snapshot = main._turns.scopes.current(cursor._level).snapshot
+    query = None
+    if snapshot and (names := counters_of(sql)):
+        if DATA_VERSION in names:
+            snapshot.counters.setdefault(DATA_VERSION, next(_data_versions))
+        for name in names.difference(snapshot.counters):
+            snapshot.counters.setdefault(name, (yield from main._turn(_counter_of, main, name, level=cursor._level)))
+        query = FilledQuery(sql, snapshot.counters)
     if spare := snapshot.spare if snapshot else main._spares.at(main._spares.place_for_statement(), main):
         yield from main._wait(cursor._leave_source())
         if (yield from spare._turn(run, spare, purpose="fetch")):
             return
     yield from main._turn(run, main, level=cursor._level)
+
+
+@procedure
+def _counter_of(main: Session, name: str) -> Steps[int]:
+    [(value,)] = yield from main._wait(main._rows_of(f"SELECT {name}()", ()))
+    return int(value)
 
 
 @procedure

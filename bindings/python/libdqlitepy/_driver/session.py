@@ -176,7 +176,7 @@ class Session(BaseConnection):
     @procedure
     def _state(self) -> Steps[ConnectionState]:
         yield from self._wait(self._settle())
-        return state_of(self._open())
+        return state_of(self._open())._replace(in_transaction=self.in_transaction)  # with the caller's snapshot
 
     @procedure
     def _resume(self, saved: str) -> Steps[None]:
@@ -205,6 +205,8 @@ class Session(BaseConnection):
 
     @procedure
     def _restrict(self, restriction: str) -> Steps[None]:
+        if self._turns.scopes.current().live().snapshot:  # whose spare would stay unrestricted
+            raise errors.ProgrammingError("a connection cannot be restricted inside a transaction")
         yield from self._make_idle()
         yield from self._wait(self._call_library(restrict, self._open(), restriction))
         self._restrictions |= {restriction}

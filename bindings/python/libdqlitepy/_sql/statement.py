@@ -28,9 +28,6 @@ _MAY_END = re.compile("COMMIT|END|ROLLBACK", re.IGNORECASE)
 _TRIGGER = re.compile(r"\bCREATE\s+(?:TEMP\w*\s+)?TRIGGER\b.*?;\s*END\b", re.DOTALL)
 _ENDING = re.compile(r"(?:^|;)\s*(COMMIT|END|ROLLBACK)\b(?![^;]*\bTO\b)")
 _SETS_VALUE = re.compile(r"=|(?:_version|application_id)\W*\(", re.IGNORECASE)
-_TEXT_OR_COMMENT = re.compile(r"""--[^\n]*|/\*.*?(?:\*/|\Z)|'[^']*'|"([^"]*)"|`([^`]*)`|\[([^]]*)]""", re.DOTALL)
-_MAY_COUNT = re.compile("last_insert_rowid|changes|data_version", re.IGNORECASE)
-_COUNTER = re.compile(r"\b(?:last_insert_rowid|(?:total_)?changes)\s*\(\s*\)|\bpragma(?:_|\s[\s\w.]*)data_version\b", re.I)
 _BEGIN_MODES = {None: -1, "DEFERRED": 0, "IMMEDIATE": 1, "EXCLUSIVE": 2}
 _MOST_CACHED, _LONGEST_CACHED = 100, 10_000
 _SETS_AT_ONCE = 1000  # other threads and signal handlers wait while the native module copies them
@@ -62,16 +59,6 @@ _known_kind = lru_cache(_MOST_CACHED)(Kind)
 
 def kind_of(sql: str) -> Kind:
     return _known_kind(sql) if len(sql) <= _LONGEST_CACHED else Kind(sql)
-
-
-def needs_own_session(sql: str) -> bool:
-    """Whether a query asks for a counter that differs between sessions."""
-    return bool(_MAY_COUNT.search(sql) and _COUNTER.search(_TEXT_OR_COMMENT.sub(r" \1\2\3 ", sql)))
-
-
-def may_read_database(sql: str) -> bool:
-    """A query can name a table only after FROM or IN."""
-    return not {"FROM", "IN", "PRAGMA"}.isdisjoint(map(str.upper, _TOKEN.findall(sql)))
 
 
 def says_fail(sql: str) -> bool:

@@ -25,10 +25,6 @@ ROWS_LOST = (
     "the transaction that an earlier, failed statement had begun was rolled back for another writer, with any rows that "
     "FAIL had kept; this call changed nothing. Call commit() or rollback() after such a failure"
 )
-COUNTER_IN_SNAPSHOT = (
-    "the snapshot of transaction(read_only=True) lacks the connection's last_insert_rowid(), changes(), total_changes() and "
-    "data_version: read that number before the block, and pass it as a parameter"
-)
 ENDS_ITSELF = "transaction() commits at the end of its block, and rolls back after an exception: do not end it inside"
 ALREADY_OPEN = "this call begins a transaction of its own: commit or roll back the open one first"
 NEEDS_THREAD = (

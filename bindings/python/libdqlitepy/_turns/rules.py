@@ -5,7 +5,8 @@ from __future__ import annotations
 from enum import Enum, auto
 
 from libdqlitepy import _turns, errors
-from libdqlitepy._sql.statement import kind_of, may_read_database, needs_own_session
+from libdqlitepy._sql.counters import counters_of
+from libdqlitepy._sql.statement import kind_of
 from libdqlitepy._turns import blocks, messages
 from libdqlitepy._turns.ownership import Ownership
 from libdqlitepy._turns.scopes import Block, Call, Level, Purpose, Scope, read_only_error
@@ -136,9 +137,5 @@ def refusal(call: Call) -> errors.Error:
 def purpose_of(sql: str, scope: Scope) -> Purpose:
     kind = kind_of(sql)
     if kind.reads or (scope.snapshot and kind.verb in ("PRAGMA", "EXPLAIN", "") and not kind.writes):
-        if not needs_own_session(sql):
-            return "read"
-        if scope.snapshot and may_read_database(sql):
-            raise errors.ProgrammingError(messages.COUNTER_IN_SNAPSHOT)
-        return "call"
+        return "read" if scope.snapshot or not counters_of(sql) else "call"
     return "commit" if scope.snapshot and kind.verb in ("COMMIT", "END", "ROLLBACK") else "change"

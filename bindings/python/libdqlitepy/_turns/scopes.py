@@ -83,6 +83,7 @@ class Snapshot:
     def __init__(self, first: Level) -> None:
         self.levels = {first}
         self.spare: Any = None  # the driver's connection, while the transaction is open
+        self.counters: dict[str, int] = {}  # that its queries have asked for, which then stay the same
 
     def lose(self) -> None:
         for level in self.levels.copy():
