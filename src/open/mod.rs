@@ -103,10 +103,10 @@ fn settings_of(uri: &mut Uri) -> Result<Settings> {
     let Uri { path, keys, .. } = uri;
     // The extension's URIs work here too, but nothing would apply SQLite's other parameters, such as mode=ro.
     keys.retain(|(key, value)| key != "vfs" || value != "dqlitepy");
-    if keys.iter().any(|(key, value)| key == "mode" && value == "ro") {
+    if keys.iter().any(|(key, _)| key == "mode") {
         return Err(Error::invalid(
-            "open has no key \"mode\". For a session that only reads, call restrict(\"read_only\") on it, or \
-             dqlitepy_session_restrict in C (docs/using/restrictions.md)",
+            "open has no key \"mode\", so leave it out. For a session that only reads, call restrict(\"read_only\") on it, \
+             or dqlitepy_session_restrict in C (docs/using/restrictions.md)",
         ));
     }
     // The Python package recognizes this list by its end.

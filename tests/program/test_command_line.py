@@ -106,6 +106,7 @@ def test_a_missing_or_foreign_certificate_is_not_waited_for(tmp_path):
 def test_an_option_with_one_dash_is_refused_with_advice(db):
     for words, advice in {
         "-header -csv": ".headers on",
+        "--header --csv": ".headers on",
         "-html": "two dashes",
         "-csv": "two dashes",
         "status -host": "two",

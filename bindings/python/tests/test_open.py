@@ -59,6 +59,7 @@ def test_a_star_import_keeps_the_builtin(module):
         ({"clustr": []}, "no key clustr .* cluster"),
         ({"timeot": 1}, "timeot(?!.*fence).*shared.*busy_timeout"),
         ({"mode": "ro"}, '"mode".*restrict."read_only"'),
+        ({"mode": "rw"}, '"mode", so leave it out'),
         ({"address": None}, "dir .* needs both address and dir"),
         ({"cluster": []}, "cluster"),
         ({"cluster": "127.0.0.1:99999"}, "cluster"),

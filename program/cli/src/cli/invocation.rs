@@ -111,6 +111,7 @@ fn single_dash(error: &clap::Error, arguments: &[OsString]) -> Option<clap::Erro
         (ErrorKind::UnknownArgument, Some(ContextValue::String(word))) if word.len() == 2 && word.starts_with('-') => {
             word.as_str()
         }
+        (ErrorKind::UnknownArgument, Some(ContextValue::String(word))) if word.starts_with("--header") => word.as_str(),
         _ => return None,
     };
     let words = arguments
@@ -121,6 +122,7 @@ fn single_dash(error: &clap::Error, arguments: &[OsString]) -> Option<clap::Erro
         .filter_map(|it| it.split('=').next())
         .find(|it| it.starts_with(letter))?;
     let advice = match word {
+        "--header" | "--headers" => "give '.headers on' as the first statement",
         _ if word == letter || word == "-help" => return None,
         "-header" | "-headers" => {
             "give '.headers on' as the first statement, and write options with two dashes, as in --csv"
