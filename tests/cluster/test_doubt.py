@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 import socket
 import struct
@@ -91,6 +92,27 @@ def test_a_founder_that_has_lost_its_list_of_members_does_not_lead_alone(three):
     assert (a.dir / "cluster.yaml").read_text().count("Role: 0") == 3
     b.serve()
     assert_healed(three)
+
+
+@pytest.mark.long
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="docs/reference/known-faults.md")
+def test_two_damaged_members_wait_for_a_voter_that_their_lists_lack(three):
+    """cluster.yaml is set back, as if the members had crashed before they stored the promotion there."""
+    a, b, c = three.nodes
+    kill(a, b, c)
+    promotion = c.address.encode() + b"\0\1"
+    for node in (a, b):
+        members = node.dir / "cluster.yaml"
+        members.write_text(re.sub(rf"({re.escape(c.address)}\s+Role: )0", r"\g<1>2", members.read_text()))
+        (node.dir / "cluster.yaml.copy").unlink()
+        segment = next(path for path in sorted(node.dir.glob("open-*")) if promotion in path.read_bytes())
+        content = bytearray(segment.read_bytes())
+        content[content.index(promotion)] ^= 1
+        segment.write_bytes(content)
+        node.serve()
+    assert_no_leader([a, b])
+    c.serve()
+    assert_healed(three, 10)
 
 
 def test_a_member_without_its_term_passes_a_leap_that_its_files_do_not_know(three):

@@ -20,7 +20,9 @@ def test_a_cluster_from_a_new_backup_has_no_trace_of_deleted_rows(tmp_path):
     erased, kept = os.urandom(16).hex(), os.urandom(16).hex()
     with servers(tmp_path / "old", 1, *READABLE) as old:
         sql(old, f"CREATE TABLE t(a UNIQUE); INSERT INTO t VALUES ('{kept}'), ('{erased * 1000}')")
-        sql(old, f"DELETE FROM t WHERE a != '{kept}'; VACUUM")
+        sql(old, "CREATE VIRTUAL TABLE f USING fts5(a); INSERT INTO f SELECT * FROM t; ANALYZE")
+        sql(old, f"DELETE FROM t WHERE a != '{kept}'; DELETE FROM f WHERE a != '{kept}'")
+        sql(old, "INSERT INTO f(f) VALUES ('rebuild'); ANALYZE; VACUUM")
         ok("backup", old.list, "store")
         assert holds(old[1].dir, erased)
     with servers(tmp_path / "new", 1, *READABLE, "--restore-from", str(Path("store").absolute())) as new:

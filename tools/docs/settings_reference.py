@@ -17,6 +17,7 @@ TEXT = """# Settings
 ## A node
 
 `dqlitepy_node_set_option` and Python's `Node(settings=...)` take most of them, with the defaults of the [C reference](c-api.md).
+`serve`, `run` and their configuration file take only those for which they have [an option](commands.md).
 The last column says whether a [reload of workers](../using/workers.md#settings-and-rights) may change the value.
 
 | key | meaning | default | reload |
