@@ -229,7 +229,6 @@ def test_the_gauge_shows_that_files_lack_a_leader(hosts, role):
 def test_renaming_a_directory_with_databases_fails_without_a_leader(hosts):
     first, *others = start_watched(hosts(3))
     script(first, "os.mkdir('old'); sqlite3.connect('old/a.db').execute('CREATE TABLE t(a)'); Path('a').touch(); commit()")
-    # After a sync, the next cut is a moment away. So it begins while the rename waits, and never ends.
     code = f"""
 import os, signal
 file = os.open("a", os.O_WRONLY)

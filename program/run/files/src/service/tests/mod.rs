@@ -306,3 +306,22 @@ fn a_restore_revives_the_files_that_existed_at_its_time() {
     assert_eq!(cluster.stored_files(), "needed");
     assert_eq!(cluster.set_aside("a"), ["gone", "later"]);
 }
+
+#[test]
+fn a_rename_does_not_wait_for_a_cut_that_is_stuck() {
+    use super::{Arc, Barrier, Duration, Flow, Turns};
+
+    let cluster = Cluster::new();
+    let gate = Arc::clone(&cluster.replica("a").gate);
+    assert_eq!(gate.order.begin(false, Duration::ZERO), Some(true));
+    gate.order.set_flow(Flow::Stuck);
+    assert!(!gate.order.update(Turns::pause));
+    let (done, result) = std::sync::mpsc::channel();
+    let barrier: Arc<dyn Barrier> = gate.clone();
+    std::thread::spawn(move || done.send(barrier.announce_rename(Some(["old", "new"]))));
+    assert!(result.recv_timeout(crate::ordering::gate::PATIENCE).unwrap().is_err());
+    // The caller still has to end its turn.
+    assert!(!gate.order.update(Turns::pause));
+    gate.order.update(|turns| turns.end(0));
+    assert!(gate.order.update(Turns::pause));
+}
