@@ -1,7 +1,9 @@
 """Whole and pipelined transactions run behind pending commits, and reveal nothing that may be lost (docs/internals/commit.md)."""
 
+import errno
 import itertools
 import os
+import sqlite3
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack, closing, contextmanager
 from ctypes import byref, c_int64, c_uint64
@@ -13,9 +15,11 @@ from libdqlitepy import errors
 from libdqlitepy._library import Handle, check, lib
 from support import wire
 from support.harness import Cluster
+from support.sharing import Interpreter
 from support.storage import HELD_LOG, faulty_disk, stored
 from support.waiting import wait_until
 
+from .open_hosts import frozen
 from .replaying import metric, proxied_node
 
 ERROR, READ_ONLY, TOO_BIG, CONSTRAINT = 1001, 1008, 1018, 1019
@@ -98,8 +102,8 @@ class Scene:
         return future
 
 
-def with_held_disks(folder, modes):
-    return stored(folder, modes, faulty_disk(folder, HELD_LOG) | {"HELD_LOG": str(folder / "held")})
+def with_held_disks(folder, modes, **options):
+    return stored(folder, modes, faulty_disk(folder, HELD_LOG) | {"HELD_LOG": str(folder / "held")}, **options)
 
 
 @pytest.fixture(scope="module")
@@ -244,6 +248,101 @@ def test_a_whole_transaction_runs_again_if_a_fence_refuses_its_base(scene, sql):
             wait_until(lambda: any(it.database == other and it.state == "committing" for it in scene.client.sessions().sessions))
         assert granted.result() and isinstance(refused.exception(), wire.Failure)
     assert answer.result() == [([1], 0, 0), ([], 2, 1)]
+
+
+def test_a_frozen_holder_loses_its_early_lock(tmp_path):
+    with with_held_disks(tmp_path, ["memory"], voters=1) as cluster, ExitStack() as stack:
+        host, address = stack.enter_context(closing(Interpreter())), support.free_address()
+        scene = Scene(cluster, stack)
+        keys = {"dir": str(tmp_path / "own"), "address": address, "cluster": [*cluster.addresses, address], "voters": 1}
+        host(f"c = db.open({scene.name!r}, autocommit=True, pipelined_commits=True, **{keys}); c.execute('DELETE FROM t')")
+        wait_until(lambda: sum(it.role != libdqlitepy.SPARE for it in scene.client.cluster()) == 2, 30)
+        scene.plain.execute("PRAGMA busy_timeout = 30000")
+        with scene.pending():
+            host("c.execute('BEGIN IMMEDIATE'); c.execute('INSERT INTO t(rowid, x) VALUES (9, 9)')")
+            with frozen(host):
+                write = scene.start(whole, scene.plain, insert(2))
+                wait_until(lambda: "on its host does not answer" in cluster[1].log(), 20)
+        assert write.result() == [([], 2, 1)]
+        host("c.execute('COMMIT')")
+        assert values(scene.plain) == [1, 2, 9]
+
+
+@pytest.mark.parametrize("last", ["whole", "open", "error"])
+def test_no_answer_rests_on_a_base_that_a_full_disk_refuses(tmp_path, last):
+    (other := tmp_path / "failing").mkdir()
+    failing = faulty_disk(other, (support.ROOT / "tests/support/failing_calls.c").read_text())
+    variables = {
+        "LD_PRELOAD": f"{faulty_disk(tmp_path, HELD_LOG)['LD_PRELOAD']} {failing['LD_PRELOAD']}",
+        "HELD_LOG": str(tmp_path / "held"),
+        "DQLITEPY_TEST_FAULTY_DIR": str(tmp_path),
+        "DQLITEPY_TEST_WITHOUT_AIO": "",
+    }
+    with stored(tmp_path, ["file"], variables) as cluster, ExitStack() as stack:
+        scene = Scene(cluster, stack)
+        empty, db = scene.connect(pipelined_commits=True, replay=False), scene.connect(pipelined_commits=True)
+        with pytest.raises(libdqlitepy.Error, match="disk may be full"), scene.pending():
+            empty.execute("BEGIN IMMEDIATE")
+            assert empty.execute("UPDATE t SET x = x WHERE x = 1").rowcount == 1
+            commit = scene.waiting(empty.execute, "COMMIT")
+            if last == "whole":
+                answer = scene.waiting(whole, scene.plain, "SELECT x FROM t", insert(1))
+            else:
+                db.execute("BEGIN IMMEDIATE")
+                assert db.execute(insert(2)).lastrowid == 2
+                answer = scene.waiting(db.execute, insert(1)) if last == "error" else None
+            tmp_path.with_suffix(".fault").write_text(f"submit * {errno.ENOSPC} 0 1")
+        assert isinstance(commit.exception(), libdqlitepy.Error)
+        if last == "whole":
+            assert answer.result() == [([], 0, 0), ([], 1, 1)]
+        else:
+            assert isinstance((answer or scene.start(db.execute, "COMMIT")).exception(), errors.TransactionLostError)
+        assert values(scene.plain) == ([1] if last == "whole" else [])
+
+
+@pytest.mark.parametrize("first", ["SELECT 1", "SAVEPOINT sent_singly"])
+def test_a_lost_lease_is_named_although_other_writers_wait(scene, first):
+    """The leader then ends each attempt before its COMMIT."""
+    with scene.connect().hold_lease(scene.name, seconds=60) as held:
+        fenced = scene.stack.enter_context(closing(held.connect()))
+    answer = scene.start(whole, fenced, first, insert(1), *5000 * ["SELECT x FROM t"])
+    wait_until(lambda: scene.plain.execute("DELETE FROM t WHERE x = 2") and answer.done(), 30)
+    assert answer.result() == (errors.LEASE_LOST, -1) and values(scene.plain) == []
+
+
+def test_the_extension_sees_no_pending_commit_of_an_early_transaction(scene, db, monkeypatch):
+    monkeypatch.setenv("DQLITEPY_PIPELINED_COMMITS", "yes")
+    libdqlitepy.register_vfs()
+    uri = f"file:{scene.name}?vfs=dqlitepy&cluster={scene.cluster[1].address}"
+    with closing(sqlite3.connect(uri, uri=True, timeout=30, isolation_level=None, check_same_thread=False)) as other:
+        with scene.pending():
+            db.execute("BEGIN IMMEDIATE")
+            db.execute(insert(2))
+            assert values(other) == []
+            scene.start(db.execute, "COMMIT")
+            scene.start(whole, scene.plain, insert(3))
+            wait_until(lambda: sum(it.statement == "COMMIT" for it in scene.sessions()) == 2)
+            assert values(other) == []
+            begun = scene.waiting(other.execute, "BEGIN IMMEDIATE")
+        assert begun.result() and values(other) == [1, 2, 3]
+
+
+@pytest.mark.parametrize(("first", "words"), [("SELECT 1", "not known"), ("SAVEPOINT sent_singly", "`timeout`")])
+def test_a_whole_transaction_ends_at_its_timeout(scene, first, words):
+    """The leader has to notice the closed connection behind the unread COMMIT."""
+    endless = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n"
+    with pytest.raises(libdqlitepy.Error, match=words):
+        scene.connect(timeout=1).run_whole([first, insert(1), endless])
+    scene.plain.execute(insert(2))
+    assert values(scene.plain) == [2]
+
+
+def test_a_result_at_the_size_limit_is_refused_only_without_a_commit(scene):
+    """SQL over HTTP has this limit, and runs a refused batch again."""
+    check(lib.dqlitepy_session_set_max_result(Handle(scene.plain._open()), c_uint64(65536)))
+    sizes = range(65360, 65560, 8)
+    kept = [it for it in sizes if whole(scene.plain, insert(it), f"SELECT 1, zeroblob({it})") != (TOO_BIG, 1)]
+    assert values(scene.plain) == kept and 0 < len(kept) < len(sizes)
 
 
 def check_all_or_none(db, first):

@@ -10,7 +10,7 @@ use super::call::Call;
 use super::connection::whole::{Answers, LATE, Whole};
 use super::failure::{Failed, code};
 use super::part::Part;
-use super::transaction::{Cause, Transaction};
+use super::transaction::{Cause, RAISE_TIMEOUT, Transaction};
 use super::variants::READ_ONLY;
 use super::{Attempt, Changes, Keep, Session};
 use crate::db::sql::{Kind as Sql, Statement, parameters};
@@ -45,8 +45,25 @@ impl Session {
             statements,
             max_size: self.settings.max_result,
         };
+        match self.run_either_way(whole, writes, answers, deadline) {
+            // While other writers wait, the leader disconnects a former holder before its COMMIT. So no retry would succeed.
+            Err(error) if takes_lock && error.kind() == Kind::Retry && self.replay.has_lost_lease() => Err(Error::new(
+                Kind::LeaseLost,
+                "the session's lease is lost; nothing was changed",
+            )),
+            done => done,
+        }
+    }
+
+    fn run_either_way(
+        &mut self,
+        whole: Whole<'_>,
+        writes: bool,
+        answers: &mut Answers,
+        deadline: Instant,
+    ) -> Result<()> {
         self.connect(None, deadline)?;
-        if self.can_send(whole) && statements.iter().all(|(it, params)| is_plain(it, *params)) {
+        if self.can_send(whole) && whole.statements.iter().all(|(it, params)| is_plain(it, *params)) {
             let effect = if writes { Statement::WRITE } else { Statement::READ };
             match self.execute(&effect, &mut Call::Whole(whole, answers), deadline) {
                 // A variant of the statement may succeed. The next attempt must not see this one's last rowid.
@@ -113,7 +130,12 @@ impl Session {
                 _ if time_left.is_zero() => Kind::Timeout,
                 _ => Kind::Retry,
             };
-            return Err(Error::new(kind, reason).with("nothing was changed"));
+            let error = Error::new(kind, reason).with("nothing was changed");
+            return Err(if kind == Kind::Timeout {
+                error.with(RAISE_TIMEOUT)
+            } else {
+                error
+            });
         }
     }
 

@@ -133,11 +133,15 @@ impl Replay {
         }
     }
 
+    pub(super) fn has_lost_lease(&self) -> bool {
+        self.lease.as_ref().is_some_and(|is_held| !is_held())
+    }
+
     /// Fails if the transaction depends on more than its results: on an unchanged database, or on a lease that is lost.
     fn check_premises(&self) -> std::result::Result<(), Obstacle> {
         if self.has_read_version.load(Ordering::SeqCst) {
             Err(Obstacle::SawVersion)
-        } else if self.lease.as_ref().is_some_and(|is_held| !is_held()) {
+        } else if self.has_lost_lease() {
             Err(Obstacle::LeaseLost)
         } else {
             Ok(())
