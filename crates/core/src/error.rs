@@ -85,6 +85,8 @@ pub enum Detail {
     InUse,
     /// A lone node has yielded to another cluster. No automatic restart may follow, which could succeed while that cluster is down.
     Yielded,
+    /// A certificate is usable, but its key is not.
+    TlsKey,
 }
 
 /// The library's error type: a kind, a human-readable message, and SQLite's extended result code (0 = none).

@@ -80,8 +80,8 @@ impl Content {
         Ok(())
     }
 
-    /// Checks that the first certificate and `key` are usable together. Returns the pair and that certificate's fields.
-    pub fn with_key(&self, key: &Self) -> Result<(CertifiedKey, Facts)> {
+    /// Returns the certificates and the fields of the first, if a node or a client can use that as its own.
+    pub fn own_chain(&self) -> Result<(Certificates, Facts)> {
         let (chain, facts) = self.chain()?;
         check_key_type(&facts, self)?;
         if facts.is_version_1 {
@@ -90,6 +90,12 @@ impl Content {
                  (openssl x509 -req -extfile FILE), or use `dqlitepy certs`"
             ));
         }
+        Ok((chain, facts))
+    }
+
+    /// Checks that the first certificate and `key` are usable together. Returns the pair and that certificate's fields.
+    pub fn with_key(&self, key: &Self) -> Result<(CertifiedKey, Facts)> {
+        let (chain, facts) = self.own_chain()?;
         key.file.as_deref().map_or(Ok(()), check_permissions)?;
         let private = encoding::private_key(key.bytes("key")?, &facts.key).map_err(|it| key.failed("key", it))?;
         // An ECDSA key has the certificate's public key by now, so rustls finds it invalid if it belongs to another certificate.

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::error::{Error, Result};
+use crate::error::{Detail, Error, Result};
 use crate::log;
 use crate::node::config::{Config, Pools, switch_of_environment};
 use crate::node::directory::files::{self, Entry};
@@ -23,7 +23,7 @@ use crate::tls::{self, PoolSource, Rights, Settings, Tls};
 /// The shortest interval between two log lines about unreachable members.
 const TELL_AGAIN: Duration = Duration::from_secs(10);
 
-pub(super) const CERTIFICATE: &str = "cluster.crt";
+const CERTIFICATE: &str = "cluster.crt";
 pub(crate) const KEY: &str = "cluster.key";
 /// The node's previous certificate and key. They only sign a recovery, and admit nobody.
 const FORMER: &str = "former.pem";
@@ -130,11 +130,6 @@ fn text(dir: &Path, name: &str) -> String {
     dir.join(name).to_string_lossy().into_owned()
 }
 
-/// Returns the names of all files in a data directory that may hold trusted certificates.
-pub(super) fn pool_files() -> impl Iterator<Item = &'static str> {
-    POOLS.into_iter().map(|(_, _, file)| file).chain([CLIENTS])
-}
-
 fn pools(dir: &Path, named: &Pools) -> Vec<PoolSource> {
     let source = |(rights, name, file)| {
         let set = match rights {
@@ -178,18 +173,41 @@ pub(crate) fn of_directory(dir: &Path, named: &Pools) -> Result<Option<Arc<Tls>>
     {
         return Ok(None);
     }
-    let own = Tls::new(&Settings {
+    let mut pools = pools(dir, named);
+    pools.push(pool_file(dir, Rights::Client, CLIENTS));
+    without_pools(dir)?.for_node(pools).map(Some)
+}
+
+fn without_pools(dir: &Path) -> Result<Arc<Tls>> {
+    Tls::new(&Settings {
         certificate: text(dir, CERTIFICATE),
         key: text(dir, KEY).into(),
         ..Settings::default()
-    })?;
-    let mut pools = pools(dir, named);
-    pools.push(PoolSource {
-        rights: Rights::Client,
-        pem: text(dir, CLIENTS),
+    })
+}
+
+fn pool_file(dir: &Path, rights: Rights, file: &str) -> PoolSource {
+    PoolSource {
+        rights,
+        pem: text(dir, file),
         is_optional: true,
+    }
+}
+
+/// Returns the file for which `of_directory` fails, and the reason.
+pub(super) fn unusable_file(dir: &Path) -> Option<(&'static str, Error)> {
+    let error = of_directory(dir, &Pools::default()).err()?;
+    if error.detail() == Detail::TlsKey {
+        return Some((KEY, error));
+    }
+    let mut files = POOLS
+        .into_iter()
+        .map(|(rights, _, file)| (rights, file))
+        .chain([(Rights::Client, CLIENTS)]);
+    let of_pool = without_pools(dir).ok().and_then(|own| {
+        files.find_map(|(rights, file)| Some((file, own.for_node(vec![pool_file(dir, rights, file)]).err()?)))
     });
-    own.for_node(pools).map(Some)
+    Some(of_pool.unwrap_or((CERTIFICATE, error)))
 }
 
 pub(crate) fn former(dir: &Path) -> Option<Arc<Tls>> {

@@ -12,7 +12,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::sign::CertifiedKey;
 
 use super::published::Published;
-use crate::error::{Error, Result};
+use crate::error::{Detail, Error, Result};
 use crate::secret::{self, Secret};
 
 /// The content of a certificate or key file, or the path of that file. The `encoding` module lists the accepted formats.
@@ -114,5 +114,8 @@ pub(super) fn pool(pem: &Pem, is_optional: bool) -> Result<Vec<CertificateDer<'s
 pub(super) fn identity(certificate: &Pem, key: &Pem) -> Result<(CertifiedKey, Facts)> {
     let certificate = certificate.read();
     certificate.check_dates().map_err(Error::invalid)?;
-    certificate.with_key(&key.read()).map_err(Error::invalid)
+    certificate.own_chain().map_err(Error::invalid)?;
+    certificate
+        .with_key(&key.read())
+        .map_err(|reason| Error::invalid(reason).with_detail(Detail::TlsKey))
 }

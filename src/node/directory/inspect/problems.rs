@@ -180,20 +180,13 @@ fn lost_log(dir: &Path, directory: &Directory, noted: &[Entry]) -> Option<Proble
 }
 
 fn certificates(dir: &Path) -> Option<Problem> {
-    let error = tls_settings::of_directory(dir, &crate::node::config::Pools::default()).err()?;
-    let names = [tls_settings::CERTIFICATE, tls_settings::KEY]
-        .into_iter()
-        .chain(tls_settings::pool_files());
-    let named = names.filter_map(|name| Some((error.message().find(name)?, name))).min();
+    let (file, error) = tls_settings::unusable_file(dir)?;
     Some(Problem {
         advice:
             "Copy the node's files from the folder that dqlitepy certs wrote into the directory again, with install -m \
                  600 -o USER for the node's user. If they have expired, run dqlitepy certs again first"
                 .to_owned(),
-        ..Problem::damage(
-            named.map_or(tls_settings::CERTIFICATE, |(_, name)| name),
-            &format!("cannot be used for TLS: {}", error.message()),
-        )
+        ..Problem::damage(file, &format!("cannot be used for TLS: {}", error.message()))
     })
 }
 
