@@ -9,4 +9,5 @@ pub mod lease;
 pub mod marker;
 pub mod secret;
 pub mod setting;
+pub mod shell;
 pub mod sql;

@@ -5,6 +5,7 @@ use std::{fmt, io};
 
 use dqlitepy::ErrorKind;
 use dqlitepy_common::secret;
+pub use dqlitepy_common::shell::quoted;
 
 /// An error of the library, or one that this program has found.
 #[derive(Clone, Debug)]
@@ -189,15 +190,6 @@ pub fn output_failed(error: &io::Error) -> Failure {
     match error.kind() {
         io::ErrorKind::BrokenPipe => Failure::closed(),
         _ => Failure::new(format!("writing the output: {error}")),
-    }
-}
-
-/// Returns a path as one word of a shell, for a command in an advice.
-pub fn quoted(path: impl AsRef<Path>) -> String {
-    let text = path.as_ref().to_string_lossy();
-    match text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-+".contains(c)) {
-        true => text.into_owned(),
-        false => format!("'{}'", text.replace('\'', r"'\''")),
     }
 }
 

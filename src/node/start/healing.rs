@@ -11,6 +11,8 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
+use dqlitepy_common::shell::quoted;
+
 use crate::engine::store::files::{PAGES, has_pages};
 use crate::error::{Error, Result};
 use crate::log;
@@ -103,7 +105,7 @@ pub(crate) fn heal(config: &Config) -> Result<Option<String>> {
         Err(error) if !inspect::unreadable_files(dir).is_empty() => {
             return Err(error.with(format!(
                 "a start gives up no file for an error that may pass. If it stays, `dqlitepy doctor {}` says what to do",
-                dir.display()
+                quoted(dir)
             )));
         }
         // A lack of memory or descriptors is no damage, and the engine reports it too.
@@ -112,7 +114,8 @@ pub(crate) fn heal(config: &Config) -> Result<Option<String>> {
     if let Some(reason) = refusal(&damage, config.options.auto_recovery) {
         let (place, what) = (dir.display(), &damage.description);
         return Err(Error::internal(format!(
-            "files in {place} are damaged: {what}. {reason}. Nothing was changed; `dqlitepy doctor {place}` says what to do"
+            "files in {place} are damaged: {what}. {reason}. Nothing was changed; `dqlitepy doctor {}` says what to do",
+            quoted(dir)
         )));
     }
     let salvage = &damage.salvage;

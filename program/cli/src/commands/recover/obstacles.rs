@@ -1,6 +1,6 @@
 //! Finds the reasons against a recovery for which the command has advice of its own.
 
-use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_base::failure::{Failure, Result, quoted};
 use dqlitepy_connect::{self as connect, Connect};
 
 use crate::commands::directory_report::{Directory, Problem};
@@ -19,7 +19,7 @@ pub(super) fn is_in_log(problem: &Problem) -> bool {
 
 /// Refuses the directory with the newest log if its node could not start.
 pub(super) fn check_files(base: &Directory) -> Result<()> {
-    let name = &base.path;
+    let (name, word) = (&base.path, quoted(&base.path));
     // A full disk names no file.
     let others = base
         .problems
@@ -28,13 +28,13 @@ pub(super) fn check_files(base: &Directory) -> Result<()> {
     let others = Vec::from_iter(others.map(|it| format!("{} {}. What to do: {}", it.file, it.what, it.advice)));
     if !others.is_empty() {
         return Err(Failure::new(format!(
-            "{name} has the newest log, but its {}. Recover again when dqlitepy doctor {name} passes",
+            "{name} has the newest log, but its {}. Recover again when dqlitepy doctor {word} passes",
             others.join(". Its ")
         )));
     }
     if base.is_damaged() {
         return Err(Failure::new(format!(
-            "{name} has the newest log, and is damaged. What to do: see dqlitepy doctor {name}. If the other members are lost, \
+            "{name} has the newest log, and is damaged. What to do: see dqlitepy doctor {word}. If the other members are lost, \
              start its node once, which sets the damaged part aside, stop it, and recover again. Or leave this directory out"
         )));
     }
