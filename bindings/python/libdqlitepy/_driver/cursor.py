@@ -81,7 +81,8 @@ class BaseCursor:
         if self._closed or not self.connection._session:
             self._open()
         if self.description is None:
-            raise errors.ProgrammingError("there are no rows to fetch: no statement was run, or the last one yields none")
+            reason = "no statement was run" if self._is_new else "the last statement has returned none"
+            raise errors.ProgrammingError(f"there are no rows to fetch: {reason}")
 
     def _forget_result(self) -> None:
         self._is_new = False
