@@ -3,10 +3,12 @@
 import errno
 import itertools
 import os
+import random
 import sqlite3
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack, closing, contextmanager
 from ctypes import byref, c_int64, c_uint64
+from functools import partial
 
 import libdqlitepy
 import pytest
@@ -15,6 +17,7 @@ from libdqlitepy import errors
 from libdqlitepy._library import Handle, check, lib
 from support import wire
 from support.harness import Cluster
+from support.seeds import chosen_seed
 from support.sharing import Interpreter
 from support.storage import HELD_LOG, faulty_disk, stored
 from support.waiting import wait_until
@@ -27,6 +30,7 @@ SCHEMA = "CREATE TABLE t(x UNIQUE)"
 # A statement that does not wait for the held disk is answered much sooner.
 MOMENT = 0.15
 LARGE = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 9) SELECT i, zeroblob(30000) FROM n"
+ALL_TABLES = "SELECT (SELECT sum(x) FROM t), (SELECT sum(b) FROM r), (SELECT count(*) FROM f)"
 names = (f"db{number}" for number in itertools.count())
 
 
@@ -335,6 +339,59 @@ def test_a_whole_transaction_ends_at_its_timeout(scene, first, words):
         scene.connect(timeout=1).run_whole([first, insert(1), endless])
     scene.plain.execute(insert(2))
     assert values(scene.plain) == [2]
+
+
+@pytest.mark.parametrize("restriction", [0, 1])
+@pytest.mark.parametrize("is_whole", [True, False])
+def test_a_statement_that_rolls_back_leaves_no_snapshot(scene, db, is_whole, restriction):
+    """SQLite itself keeps one after a write to an R*Tree."""
+    if restriction:
+        check(lib.dqlitepy_session_restrict(Handle(db._open()), restriction))
+    db.execute("CREATE VIRTUAL TABLE r USING rtree(id, a, b)")
+    db.execute("CREATE TRIGGER g AFTER INSERT ON t BEGIN INSERT INTO r VALUES (NULL, 1, 2); END")
+    stored_values = []
+    for conflict, ending in itertools.product(["ROLLBACK", "ABORT"], ["", "RETURNING x"]):
+        sql, number = f"INSERT OR {conflict} INTO t VALUES (-1), (-1) {ending}", len(stored_values)
+        with scene.pending(insert(number)):
+            failed = scene.waiting(db.run_whole, [sql]) if is_whole else scene.waiting(db.execute, sql)
+        assert "UNIQUE constraint failed" in str(failed.exception())
+        scene.plain.execute(insert(number + 1))
+        stored_values += [number, number + 1]
+        assert values(db) == stored_values
+
+
+def random_statement(dice):
+    n = dice.randrange(8)
+    return dice.choice(
+        [
+            insert(n),
+            f"INSERT OR ROLLBACK INTO t VALUES ({n}) RETURNING rowid",
+            f"DELETE FROM t WHERE x = {n}",
+            f"REPLACE INTO r VALUES ({n}, 0, {dice.randrange(9)})",
+            f"INSERT INTO f VALUES ('w{n}')",
+            f"DELETE FROM f WHERE f MATCH 'w{n}'",
+            ALL_TABLES,
+        ]
+    )
+
+
+def test_random_whole_transactions_give_the_results_of_sqlite(scene):
+    def results(cursors):
+        try:
+            return [it.fetchall() if it.description else it.rowcount for it in cursors()]
+        except (sqlite3.IntegrityError, libdqlitepy.IntegrityError):
+            return None
+
+    dice, sessions = random.Random(chosen_seed(1)), [scene.plain, scene.connect()]
+    model = scene.stack.enter_context(closing(sqlite3.connect(":memory:")))
+    model.execute(SCHEMA)
+    for db in (model, scene.plain):
+        db.executescript("CREATE VIRTUAL TABLE r USING rtree(id, a, b); CREATE VIRTUAL TABLE f USING fts5(x)")
+    for _ in range(300):
+        texts = [random_statement(dice) for _ in range(dice.randrange(1, 5))]
+        expected = results(partial(map, model.execute, texts))
+        (model.commit if expected else model.rollback)()
+        assert results(partial(dice.choice(sessions).run_whole, texts)) == expected, texts
 
 
 def test_a_result_at_the_size_limit_is_refused_only_without_a_commit(scene):
