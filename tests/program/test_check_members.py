@@ -92,6 +92,23 @@ def test_a_node_without_room_keeps_what_a_shortened_segment_still_has(tmp_path, 
         assert stored() >= before > 1
 
 
+@pytest.mark.parametrize("code", [errno.EMFILE, errno.ENOMEM], ids=errno.errorcode.get)
+def test_a_shortened_segment_that_cannot_be_read_is_set_aside(tmp_path, preload, code):
+    with Hosts(tmp_path, 1) as hosts:
+        begin(hosts, preload)
+        fault = fail(hosts[1], "open open-1", code)
+        remains = (segment := hosts[1].dir / "open-1").read_bytes()[:12_000]
+        os.truncate(segment, len(remains))
+        hosts.check()
+        wait_until(lambda: not segment.exists(), 30, hosts[1].log)
+        assert [it.read_bytes() for it in hosts[1].dir.glob("corrupt-*-open-1")] == [remains]
+        fault.unlink()
+        hosts.wait_for_check()
+        hosts.write()
+        hosts.launch()
+        hosts.verify()
+
+
 def test_a_segment_that_is_moved_back_after_its_replacement_is_a_fault(tmp_path):
     with Hosts(tmp_path, 1) as hosts:
         begin(hosts)

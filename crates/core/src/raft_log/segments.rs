@@ -131,7 +131,11 @@ impl LogStore {
         // The node must keep running, because its memory may have the only copy of these entries.
         if self.rescue(segment, &closed).is_err() {
             self.note_lost_files();
-            let _ = self.close_remains(segment, &name);
+            if self.close_remains(segment, &name).is_err() {
+                // A file that keeps its name fails the check (`returned_segment`).
+                let _ = self.set_aside(segment, &name);
+                return self.disk.sync();
+            }
         }
         if_found(self.disk.remove(&name))?;
         self.disk.sync()
@@ -154,12 +158,25 @@ impl LogStore {
         bytes.truncate(segment.used);
         let (found, end) = entries::read(&bytes);
         let count = found.count() as u64;
+        if count == 0 {
+            return Ok(());
+        }
         // The name may have passed to a copy from another time.
-        if count == 0 || segment.beginning(end)? != bytes[..end] {
+        if segment.beginning(end)? != bytes[..end] {
             return Err(ErrorKind::InvalidData.into());
         }
         let closed = names::closed(segment.first, segment.first + count - 1);
         self.close_segment(&*self.disk.open(name, Access::Write)?, end, name, &closed)
+    }
+
+    /// Keeps a file that may still have entries, without a descriptor or a buffer. Under its own name it would stop a start even
+    /// after the next snapshot.
+    fn set_aside(&self, segment: &OpenSegment, name: &str) -> io::Result<()> {
+        let aside = format!("corrupt-{}-{name}", segment.first);
+        match if_found(self.disk.size(&aside))? {
+            Some(_) => Err(ErrorKind::AlreadyExists.into()),
+            None => self.disk.rename(name, &aside),
+        }
     }
 
     /// Cuts an open segment to `size`, and gives it its final name.
