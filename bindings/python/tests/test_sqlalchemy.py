@@ -136,6 +136,18 @@ def test_a_migration_beyond_the_timeout_is_told_to_raise_it(engine, node, replay
     hasty.dispose()
 
 
+@pytest.mark.parametrize("script", ["CREATE TABLE t AS {}", "CREATE TABLE u (a); {}", "BEGIN; CREATE TABLE t AS {}; COMMIT"])
+def test_a_script_beyond_the_timeout_is_told_to_raise_it(engine, node, script):
+    hasty = create_engine(engine.url, connect_args={"node": node, "timeout": 1})
+    slow = "WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 1e9) SELECT max(i) FROM n"
+    with (
+        hasty.connect() as connection,
+        pytest.raises(hasty.dialect.loaded_dbapi.Error, match="raise the connection's `timeout`"),
+    ):
+        connection.connection.executescript(script.format(slow))
+    hasty.dispose()
+
+
 def test_serializable_transactions_lose_no_update(engine):
     with Session(engine) as session:
         session.add(Person(id=1, name="0"))

@@ -409,12 +409,17 @@ impl Session {
             Failed::NotRun(error) if scope == Scope::Alone => Error::new(Kind::NoLeader, error.message()),
             failed => failed.into_error(),
         };
+        let may_be_slow = is_overdue && !has_lost_leader;
+        let with_timeout_advice = |error: Error| match error.kind() {
+            Kind::Unknown | Kind::Timeout if may_be_slow && scope == Scope::Alone => error.with(RAISE_TIMEOUT),
+            _ => error,
+        };
         // Of the statements in a transaction, only the one that commits can have taken effect.
         if commits && error.kind() == Kind::Unknown {
             self.note_undecided(self.leader.writer().filter(|_| can_be_decided));
             self.metrics().add(Count::UnknownWrites, 1);
             self.leader.abandon(error.message(), Cause::UnknownCommit);
-            return error;
+            return with_timeout_advice(error);
         }
         let cause = if has_lost_leader {
             Cause::Leader { is_silence }
@@ -425,8 +430,8 @@ impl Session {
         self.connection().abandon(failure::cause_of(&error), cause);
         let keeps_code = !is_inside || (has_run && (commits || error.kind() == Kind::Shutdown));
         let error = if keeps_code {
-            error
-        } else if is_overdue && !has_lost_leader {
+            with_timeout_advice(error)
+        } else if may_be_slow {
             lost_error(failure::cause_of(&error)).with(RAISE_TIMEOUT)
         } else {
             lost_error(failure::cause_of(&error))
