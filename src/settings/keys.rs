@@ -117,11 +117,14 @@ impl Settings {
         {
             return Err(Error::invalid(doubt));
         }
-        // With this mode SQLite creates no file. A marker or a data directory stands for that file, but mere addresses do not.
-        if settings.cluster.node.is_none() && pairs.iter().any(|(key, value)| key == "mode" && value == "rw") {
-            settings.doubt = Some(
-                "it is missing or empty, and mode=rw creates no database: correct its name, or use mode=rwc".to_owned(),
-            );
+        // With these modes SQLite creates no file. A marker or a data directory stands for that file, but mere addresses do not.
+        if settings.cluster.node.is_none()
+            && let Some((_, mode)) = pairs.iter().rfind(|(key, _)| key == "mode")
+            && matches!(mode.as_str(), "rw" | "ro")
+        {
+            settings.doubt = Some(format!(
+                "it is missing or empty, and mode={mode} creates no database: correct its name, or use mode=rwc"
+            ));
         }
         Ok(settings)
     }

@@ -211,6 +211,19 @@ def test_mode_rw_creates_no_database_on_a_node_elsewhere(db, node, tmp_path):
     create(f"file:{marker(tmp_path / 'marked.db', cluster=node['address'])}?mode=rw")
 
 
+def test_mode_ro_refuses_a_missing_database_as_for_a_file(db, node, tmp_path):
+    def tables(uri):
+        with closing(connect(uri, uri=True)) as other:
+            return one(other, "SELECT count(*) FROM sqlite_schema")
+
+    name = f"file:{tmp_path}/{tmp_path.name}-typo?mode=ro"
+    for uri in (name, f"{name}&cluster={node['address']}"):
+        with pytest.raises(sqlite3.OperationalError, match="unable to open"):
+            tables(uri)
+    assert tables(f"{name}&address={node['address']}&dir={node['dir']}") == 0
+    assert tables(f"file:{marker(tmp_path / 'unwritten.db', cluster=node['address'])}?mode=ro") == 0
+
+
 def test_a_uri_names_the_same_database(db, node, tmp_path):
     fill(db, 2)
     for settings in (
