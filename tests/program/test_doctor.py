@@ -10,6 +10,7 @@ import json
 import os
 import random
 import re
+import shlex
 import shutil
 import signal
 import struct
@@ -315,9 +316,19 @@ def test_a_broken_certificate(whole: Node, tmp_path: Path, name: str) -> None:
     assert verdict.returncode == 1
     assert f"Damage: {name}" in verdict.stdout
     assert "from the folder that dqlitepy certs wrote" in verdict.stdout
+    misleading = shutil.copytree(node.directory, tmp_path / "before-admins.crt")
+    assert f"Damage: {name}" in run("doctor", misleading).stdout
     assert node.start()[1] is None
     shutil.copytree(certs / node.address.partition(":")[0], node.directory, dirs_exist_ok=True)
     assert "No problems found" in compare(node, tmp_path)
+
+
+def test_a_refused_start_quotes_the_path_for_the_doctor(whole: Node, tmp_path: Path) -> None:
+    directory = shutil.copytree(whole.directory, tmp_path / "Ann's data")
+    for file in [*directory.glob("snapshot-*"), *directory.glob("0*")]:
+        os.truncate(file, 10)
+    hint = run("serve", directory).stderr.split("` says what to do")[0].rpartition("`")[2]
+    assert shlex.split(hint) == ["dqlitepy", "doctor", str(directory)]
 
 
 def test_a_member_joins_anew(tmp_path: Path) -> None:
