@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import signal
 import socket
 import tempfile
@@ -42,6 +43,34 @@ def test_every_switch_takes_the_words_of_the_librarys_settings():
         switches = f'packed-log = {word}\nsticky-leader = {word}\nmount = "no"'
         ok("run", "--config", configure(f'databases = "app"\ndir = "a"\nprogram = ["true"]\n{switches}'))
         assert ("packed log" in ok("doctor", "etc/a")) == is_on, word
+
+
+def test_each_setting_of_a_node_has_an_option():
+    page = (Path(__file__).parents[2] / "docs/reference/settings.md").read_text().split("## A connection")[0]
+    keys = set(re.findall(r"^\| `(?!tls_)(\w+)`", page, re.MULTILINE)) - {"dir"}
+    for command in ("serve", "run", "init"):
+        options = {it.replace("-", "_") for it in re.findall(r"^ +--([\w-]+)", ok(command, "--help"), re.MULTILINE)}
+        assert keys - options == {"node_id", "extensions", "shared", "note", "start_timeout_ms"}
+
+
+def test_further_settings_reach_the_node():
+    def with_lines(*lines):
+        return run("run", "--config", configure("\n".join(['databases = "app"', 'dir = "a"', 'program = ["true"]', *lines])))
+
+    for line, words in {
+        "block-size = 1000": "not a power of 2",
+        "network-latency-ms = 0": "between 1 and",
+        'snapshot-params = "4"': "THRESHOLD,TRAILING",
+        "require-tls = true": "has no certificate",
+    }.items():
+        done = with_lines(line)
+        assert done.returncode != 0 and words in done.stderr, line
+    times = 'scrub-seconds = "1h"', 'busy-timeout-ms = "2s"', "stop-timeout-ms = 40000"
+    done = with_lines(*times, "weight = 7", "caller-threads = false", 'snapshot-compression = "no"')
+    assert done.returncode == 0, done.stderr
+    Path("etc/a/metadata1").write_bytes(b"x" * 32)
+    assert "With auto-recovery" in with_lines("auto-recovery = false").stderr
+    assert with_lines().returncode == 0
 
 
 def test_a_wrong_file_is_refused_without_showing_a_secret():

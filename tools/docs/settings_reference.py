@@ -17,7 +17,9 @@ TEXT = """# Settings
 ## A node
 
 `dqlitepy_node_set_option` and Python's `Node(settings=...)` take most of them, with the defaults of the [C reference](c-api.md).
-`serve`, `run` and their configuration file take only those for which they have [an option](commands.md).
+`serve`, `run` and their configuration file take them as [options](commands.md) with hyphens, such as `--scrub-seconds 0`.
+There `node_id` is `id`, `extensions` is `extension`, and the `tls_` keys are [variables](environment.md#the-library).
+These commands set `shared`, `note` and `start_timeout_ms` themselves.
 The last column says whether a [reload of workers](../using/workers.md#settings-and-rights) may change the value.
 
 | key | meaning | default | reload |

@@ -7,6 +7,8 @@ use clap::{Args, ValueEnum};
 use dqlitepy_common::secret::Secret;
 use dqlitepy_connect::SECRET_VARIABLE;
 
+const FURTHER: &str = "Further settings of the node";
+
 #[derive(Args, Debug)]
 pub struct Serve {
     /// The node's data directory, created if it is missing
@@ -76,7 +78,7 @@ pub struct ServerOptions {
     pub storage: Option<StorageMode>,
     /// yes: write a smaller log, in file mode; no: convert it back [default: as the directory does; yes for a new one in file mode]
     #[arg(long, value_name = "SWITCH", env = "DQLITEPY_PACKED_LOG")]
-    #[arg(value_parser = |word: &str| dqlitepy_common::setting::switch(word).ok_or("it must be yes or no"))]
+    #[arg(value_parser = switch)]
     pub packed_log: Option<bool>,
     /// End sessions whose transaction is idle for this time; the same for each member [default: never]
     #[arg(long, value_name = "MS", env = "DQLITEPY_IDLE_TRANSACTION_TIMEOUT_MS")]
@@ -92,6 +94,43 @@ pub struct ServerOptions {
     pub service: bool,
     #[command(flatten)]
     pub backup: crate::backup::NodeOptions,
+    /// Refuse to start without a certificate [default: no]
+    #[arg(long, value_name = "SWITCH", env = "DQLITEPY_REQUIRE_TLS", help_heading = FURTHER)]
+    #[arg(value_parser = switch)]
+    require_tls: Option<bool>,
+    /// Whether a start moves damaged files aside [default: yes]
+    #[arg(long, value_name = "SWITCH", env = "DQLITEPY_AUTO_RECOVERY", help_heading = FURTHER)]
+    #[arg(value_parser = switch)]
+    auto_recovery: Option<bool>,
+    /// The leader promotes the node with the lowest weight [default: 0]
+    #[arg(long, value_name = "NUMBER", env = "DQLITEPY_WEIGHT", help_heading = FURTHER)]
+    weight: Option<u64>,
+    /// The one-way latency that determines raft's timers; the same for each member
+    #[arg(long, value_name = "MS", env = "DQLITEPY_NETWORK_LATENCY_MS", help_heading = FURTHER)]
+    network_latency_ms: Option<u32>,
+    /// How long the leader waits for the write lock, unless a session sets its own time [default: 5000]
+    #[arg(long, value_name = "MS", env = "DQLITEPY_BUSY_TIMEOUT_MS", help_heading = FURTHER)]
+    busy_timeout_ms: Option<u32>,
+    /// The longest wait for the node's stop [default: 30000]
+    #[arg(long, value_name = "MS", env = "DQLITEPY_STOP_TIMEOUT_MS", help_heading = FURTHER)]
+    stop_timeout_ms: Option<u32>,
+    /// The time between checks of all pages, or 0 for never [default: by storage mode]
+    #[arg(long, value_name = "SECONDS", env = "DQLITEPY_SCRUB_SECONDS", help_heading = FURTHER)]
+    scrub_seconds: Option<u64>,
+    /// When the node takes snapshots: THRESHOLD,TRAILING,static or THRESHOLD,TRAILING,dynamic [default: by size]
+    #[arg(long, value_name = "SCHEDULE", env = "DQLITEPY_SNAPSHOT_PARAMS", help_heading = FURTHER)]
+    snapshot_params: Option<String>,
+    /// Whether snapshots are compressed [default: yes]
+    #[arg(long, value_name = "SWITCH", env = "DQLITEPY_SNAPSHOT_COMPRESSION", help_heading = FURTHER)]
+    #[arg(value_parser = switch)]
+    snapshot_compression: Option<bool>,
+    /// The unit of the log's writes [default: by file system]
+    #[arg(long, value_name = "BYTES", env = "DQLITEPY_BLOCK_SIZE", help_heading = FURTHER)]
+    block_size: Option<u32>,
+    /// Whether this process's short statements run on their caller's thread [default: yes]
+    #[arg(long, value_name = "SWITCH", env = "DQLITEPY_CALLER_THREADS", help_heading = FURTHER)]
+    #[arg(value_parser = switch)]
+    caller_threads: Option<bool>,
 }
 
 impl ServerOptions {
@@ -117,9 +156,24 @@ impl ServerOptions {
             ("packed_log", text(self.packed_log)),
             ("idle_transaction_timeout_ms", text(self.idle_transaction_timeout_ms)),
             ("slow_statement_ms", text(self.slow_statement_ms)),
+            ("require_tls", text(self.require_tls)),
+            ("auto_recovery", text(self.auto_recovery)),
+            ("weight", text(self.weight)),
+            ("network_latency_ms", text(self.network_latency_ms)),
+            ("busy_timeout_ms", text(self.busy_timeout_ms)),
+            ("stop_timeout_ms", text(self.stop_timeout_ms)),
+            ("scrub_seconds", text(self.scrub_seconds)),
+            ("snapshot_params", self.snapshot_params.clone()),
+            ("snapshot_compression", text(self.snapshot_compression)),
+            ("block_size", text(self.block_size)),
+            ("caller_threads", text(self.caller_threads)),
         ];
         all.into_iter().filter_map(|(key, value)| Some((key, value?)))
     }
+}
+
+fn switch(word: &str) -> Result<bool, &'static str> {
+    dqlitepy_common::setting::switch(word).ok_or("it must be yes or no")
 }
 
 /// Completes ":PORT" to the address of every interface, which includes IPv6 if the kernel has it.

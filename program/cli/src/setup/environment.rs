@@ -11,6 +11,7 @@ use crate::variables::{Mistake, Variables, is_secret};
 /// The variables of these options travel as settings, which `join` adapts to its host.
 const ADAPTED: [&str; 6] = ["address", "bind", "http", "sql", "dir", "cluster"];
 const OF_ONE_HOST: &str = "DQLITEPY_ID DQLITEPY_FAILURE_DOMAIN DQLITEPY_PREFERRED_LEADER DQLITEPY_BOOTSTRAP DQLITEPY_CONFIG \
+    DQLITEPY_WEIGHT DQLITEPY_BLOCK_SIZE \
     DQLITEPY_TLS_SECRET DQLITEPY_TLS_CERT DQLITEPY_TLS_KEY HOSTNAME XDG_RUNTIME_DIR DBUS_SESSION_BUS_ADDRESS";
 
 fn variable_of(key: &str) -> String {

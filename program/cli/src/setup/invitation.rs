@@ -40,7 +40,15 @@ pub(super) fn text(
         "dir" => value.as_str() != config.with_extension("data").join("node").to_str(),
         // Only one host may force a new cluster.
         "bootstrap" => value.as_str() != Some("force"),
-        _ => !["tls-secret", "id", "failure-domain", "preferred-leader"].contains(&key),
+        _ => ![
+            "tls-secret",
+            "id",
+            "failure-domain",
+            "preferred-leader",
+            "weight",
+            "block-size",
+        ]
+        .contains(&key),
     });
     // Release 0.5 refuses this key, so only an invitation that needs it has it.
     let carried = Some(environment::carried(variables).text()).filter(|it| !it.is_empty());

@@ -14,7 +14,7 @@ use dqlitepy_supervisor::Run;
 use crate::config::{self, Settings, key_of};
 
 /// The options that may differ between the hosts.
-const OF_HOST: [&str; 13] = [
+const OF_HOST: [&str; 15] = [
     "address",
     "bind",
     "databases",
@@ -28,6 +28,8 @@ const OF_HOST: [&str; 13] = [
     "id",
     "failure-domain",
     "preferred-leader",
+    "weight",
+    "block-size",
 ];
 
 #[derive(Args, Debug)]
