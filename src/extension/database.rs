@@ -120,9 +120,7 @@ impl Database {
     /// Opens a session that runs SQL on the leader, through this database's node and with its certificate.
     pub(super) fn open_sql_session(&self) -> Result<SharedSession> {
         let connector = self.access.connector(self.deadline())?;
-        let session = SharedSession::open(self.name(), connector, Arc::default(), self.timeout.clone())?;
-        session.set_pipelined_commits(false)?;
-        Ok(session)
+        SharedSession::open_for_extension(self.name(), connector, self.timeout.clone())
     }
 
     pub(super) fn doubt(&self) -> Option<&str> {

@@ -7,7 +7,7 @@ import random
 import sqlite3
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack, closing, contextmanager
-from ctypes import byref, c_int64, c_uint64
+from ctypes import byref, c_int64, c_uint64, c_void_p, cast
 from functools import partial
 
 import libdqlitepy
@@ -312,6 +312,22 @@ def test_a_lost_lease_is_named_although_other_writers_wait(scene, first):
     answer = scene.start(whole, fenced, first, insert(1), *5000 * ["SELECT x FROM t"])
     wait_until(lambda: scene.plain.execute("DELETE FROM t WHERE x = 2") and answer.done(), 30)
     assert answer.result() == (errors.LEASE_LOST, -1) and values(scene.plain) == []
+
+
+def test_only_the_extension_ignores_an_invalid_variable(scene, monkeypatch):
+    monkeypatch.setenv("DQLITEPY_PIPELINED_COMMITS", "perhaps")
+    with pytest.raises(libdqlitepy.Error, match="DQLITEPY_PIPELINED_COMMITS"):
+        scene.connect()
+    libdqlitepy.register_vfs()
+    uri = f"file:{scene.name}?vfs=dqlitepy&cluster={scene.cluster[1].address}"
+    with closing(sqlite3.connect(uri, uri=True, isolation_level=None)) as other:
+        other.execute(insert(1))
+        # Django's leases get their session in this way.
+        [(answer,)] = other.execute(f"PRAGMA dqlitepy_session = '{cast(lib.dqlitepy_session_close, c_void_p).value}'")
+        code, _, session = answer.partition(" ")
+        assert code == "0", answer
+        check(lib.dqlitepy_session_close(Handle(int(session))))
+    assert values(scene.plain) == [1]
 
 
 def test_the_extension_sees_no_pending_commit_of_an_early_transaction(scene, db, monkeypatch):

@@ -121,7 +121,19 @@ pub(crate) struct SharedSession {
 impl SharedSession {
     /// Opens the database on the leader, and creates it if it does not exist.
     pub(crate) fn open(name: &str, connector: Arc<Connector>, wake: Arc<WakeSlot>, timeout: Timeout) -> Result<Self> {
-        Self::new(name, connector, wake, timeout, Session::open)
+        Self::new(
+            name,
+            connector,
+            wake,
+            timeout,
+            pipelining_of_environment()?,
+            Session::open,
+        )
+    }
+
+    /// Like `open`, but ignores DQLITEPY_PIPELINED_COMMITS, even if that is invalid.
+    pub(crate) fn open_for_extension(name: &str, connector: Arc<Connector>, timeout: Timeout) -> Result<Self> {
+        Self::new(name, connector, Arc::default(), timeout, false, Session::open)
     }
 
     /// Creates a session that connects when a call needs a node.
@@ -131,7 +143,9 @@ impl SharedSession {
         wake: Arc<WakeSlot>,
         timeout: Timeout,
     ) -> Result<Self> {
-        Self::new(name, connector, wake, timeout, |_, _| Ok(()))
+        Self::new(name, connector, wake, timeout, pipelining_of_environment()?, |_, _| {
+            Ok(())
+        })
     }
 
     fn new(
@@ -139,6 +153,7 @@ impl SharedSession {
         connector: Arc<Connector>,
         wake: Arc<WakeSlot>,
         timeout: Timeout,
+        pipelines_commits: bool,
         connect: fn(&mut Session, Instant) -> Result<()>,
     ) -> Result<Self> {
         crate::db::name::check_name(name)?;
@@ -146,7 +161,7 @@ impl SharedSession {
         let mut core = Session::new(Arc::clone(&connector), name.to_owned(), Arc::clone(&wake));
         core.reads = Arc::clone(&reads);
         core.replay.set_limit(replay_of_environment()?);
-        core.settings.pipelines_commits = pipelining_of_environment()?;
+        core.settings.pipelines_commits = pipelines_commits;
         connect(&mut core, Instant::now() + timeout.get())?;
         let (local, remote) = match core.connector().read_index() {
             Some(local) => (Arc::downgrade(&local), None),
