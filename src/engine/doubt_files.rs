@@ -185,6 +185,17 @@ unsafe extern "C" fn glue_doubt_read(dir: *const c_char, reason: *mut u8, size: 
     true
 }
 
+/// Returns the last log index before the loss, or 0 if no mark records it.
+///
+/// # Safety
+/// `dir` is NUL-terminated.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_doubt_known_end(dir: *const c_char) -> u64 {
+    // SAFETY: the caller's promise.
+    let dir = unsafe { path_of(dir) };
+    catch_unwind(|| read(dir).map_or(0, |mark| mark.known_end)).unwrap_or(u64::MAX)
+}
+
 /// Logs an error if log entries after `last_index` are permanently lost. It detects this from the file `in-doubt`, which records
 /// the last log index before a possible loss.
 /// Returns true after a loss.

@@ -18,15 +18,19 @@ ROWS = 60
 APPEND_ENTRIES, REQUEST_VOTE_RESULT = 1, 4
 
 
+def create_rows(cluster):
+    sql(cluster.nodes, "CREATE TABLE t(a)")
+    insert(cluster.nodes, range(10))
+    cluster.settle()
+    lists = [node.dir / "cluster.yaml" for node in cluster.nodes]
+    wait_until(lambda: all(it.read_text().count("Role: 0") == len(lists) for it in lists), WAIT, "cluster.yaml")
+
+
 @pytest.fixture
 def three(tmp_path):
     """A cluster whose members all hold 10 rows."""
     with servers(tmp_path, 3) as cluster:
-        sql(cluster.nodes, "CREATE TABLE t(a)")
-        insert(cluster.nodes, range(10))
-        cluster.settle()
-        for node in cluster.nodes:
-            wait_until(lambda node=node: (node.dir / "cluster.yaml").read_text().count("Role: 0") == 3, WAIT, "cluster.yaml")
+        create_rows(cluster)
         yield cluster
 
 
@@ -94,25 +98,54 @@ def test_a_founder_that_has_lost_its_list_of_members_does_not_lead_alone(three):
     assert_healed(three)
 
 
-@pytest.mark.long
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="docs/reference/known-faults.md")
-def test_two_damaged_members_wait_for_a_voter_that_their_lists_lack(three):
-    """cluster.yaml is set back, as if the members had crashed before they stored the promotion there."""
-    a, b, c = three.nodes
-    kill(a, b, c)
-    promotion = c.address.encode() + b"\0\1"
-    for node in (a, b):
-        members = node.dir / "cluster.yaml"
-        members.write_text(re.sub(rf"({re.escape(c.address)}\s+Role: )0", r"\g<1>2", members.read_text()))
-        (node.dir / "cluster.yaml.copy").unlink()
-        segment = next(path for path in sorted(node.dir.glob("open-*")) if promotion in path.read_bytes())
-        content = bytearray(segment.read_bytes())
-        content[content.index(promotion)] ^= 1
-        segment.write_bytes(content)
+def lose_change(node, member, change):
+    """Damages the entry of that change, and sets cluster.yaml back, as if `node` had crashed before it rewrote that file."""
+    members = node.dir / "cluster.yaml"
+    (record,) = (it for it in re.findall(r"- .*\n(?:  .*\n)+", members.read_text()) if f"{member.address}\n" in it)
+    earlier, role = {"promotion": (record.replace("Role: 0", "Role: 2"), 1), "addition": ("", 2)}[change]
+    members.write_text(members.read_text().replace(record, earlier))
+    (node.dir / "cluster.yaml.copy").unlink()
+    entry = member.address.encode() + bytes([0, role])
+    segment = next(path for path in sorted(node.dir.glob("open-*")) if entry in path.read_bytes())
+    content = bytearray(segment.read_bytes())
+    content[content.index(entry)] ^= 1
+    segment.write_bytes(content)
+
+
+def lose_last_voter(cluster, change):
+    """Restarts all members but the one that was promoted last, without that change. Returns it, once the others wait for it."""
+    kill(*cluster.nodes)
+    log = b"".join(path.read_bytes() for path in sorted(cluster.nodes[0].dir.glob("open-*")))
+    *others, last = sorted(cluster.nodes, key=lambda node: log.index(node.address.encode() + b"\0\1"))
+    for node in others:
+        lose_change(node, last, change)
         node.serve()
-    assert_no_leader([a, b])
-    c.serve()
+    for node in others:
+        wait_until_it_waits_for(cluster, node, last)
+    return last
+
+
+@pytest.mark.parametrize("change", ["promotion", "addition"])
+def test_two_damaged_members_wait_for_a_voter_that_their_lists_lack(three, change):
+    lose_last_voter(three, change).serve()
     assert_healed(three, 10)
+
+
+def test_more_voters_wait_for_a_spare_if_all_lack_entries(tmp_path):
+    with servers(tmp_path, 5, "--voters", "5") as five:
+        create_rows(five)
+        lose_last_voter(five, "promotion").serve()
+        assert_healed(five, 10)
+
+
+def test_recover_ends_the_wait_for_a_spare(three):
+    lost = lose_last_voter(three, "promotion")
+    others = [node for node in three.nodes if node is not lost]
+    kill(*others)
+    done = run("recover", "--yes", others[0].dir)
+    assert done.returncode == 0, done.stderr
+    others[0].serve(others[:1])
+    assert sql(others[:1], "CREATE TABLE u(a); SELECT count(*) FROM u") == "0"
 
 
 def test_a_member_without_its_term_passes_a_leap_that_its_files_do_not_know(three):

@@ -15,6 +15,7 @@ struct directory {
 	uint64_t *checksums; /* by index; each covers its index */
 	bool has_bad_snapshot, has_bad_term;
 	bool is_marked, has_lost_term;
+	raft_index known_end;
 	bool has_starts;
 	union {
 		uint8_t bytes[GLUE_STARTS_SIZE];
@@ -45,6 +46,16 @@ static raft_index any_index(const struct disk *disk)
 {
 	raft_index count = disk->last + 1 - disk->first;
 	return disk->last - below(chance(700) && count > 4 ? 4 : count);
+}
+
+/* Returns the index of the last change of members, or else the first index. */
+static raft_index last_change(const struct disk *disk)
+{
+	raft_index index = disk->last;
+	while (index > disk->first && disk->entries[index].type != RAFT_CHANGE) {
+		index--;
+	}
+	return index;
 }
 
 void note_entry_written(struct node *node, raft_index index)
@@ -117,7 +128,7 @@ void damage_disk(struct node *node)
 		trace_milestone(node, "FAULT: a bit flips in the snapshot");
 		directory->has_bad_snapshot = true;
 	} else {
-		raft_index index = any_index(&node->disk);
+		raft_index index = chance(400) ? last_change(&node->disk) : any_index(&node->disk);
 		trace_milestone(node, "FAULT: a bit flips in entry %" PRIu64, index);
 		directory->checksums[index] ^= UINT64_C(1) << below(64);
 	}
@@ -151,6 +162,16 @@ static void tell_members(struct node *node)
 	}
 }
 
+/* Sets cluster.yaml back to before the promotion of a third or later voter, as if the node had crashed before it stored that. */
+static void forget_promotion(struct node *node)
+{
+	struct raft_configuration *members = &directories[node->id].members, stored = *members;
+	if (configurationVoterCount(&stored) > 2) {
+		configurationCopy(&stored, members);
+		members->servers[below(members->n)].role = RAFT_SPARE;
+	}
+}
+
 static void drop_damage(struct node *node)
 {
 	struct directory *directory = &directories[node->id];
@@ -160,7 +181,11 @@ static void drop_damage(struct node *node)
 		return;
 	}
 	reach(DAMAGE_FOUND);
+	if (!directory->is_marked && chance(500)) {
+		forget_promotion(node);
+	}
 	directory->is_marked = true;
+	directory->known_end = disk->last > directory->known_end ? disk->last : directory->known_end;
 	disk->last = bad - 1;
 	if (directory->has_bad_snapshot) {
 		disk->snapshot = NULL;
@@ -280,6 +305,11 @@ bool glue_doubt_read(const char *dir, void *reason, size_t size, bool *lost_term
 	return directories[here->id].is_marked;
 }
 
+uint64_t glue_doubt_known_end(const char *dir)
+{
+	return directories[here->id].known_end;
+}
+
 bool glue_doubt_report_loss(const char *dir, uint64_t last_index)
 {
 	(void)dir;
@@ -290,6 +320,7 @@ bool glue_doubt_report_loss(const char *dir, uint64_t last_index)
 void glue_doubt_unmark(const char *dir)
 {
 	directories[here->id].is_marked = directories[here->id].has_lost_term = false;
+	directories[here->id].known_end = 0;
 }
 
 void glue_doubt_log(uint64_t id, const char *address, const char *reason)

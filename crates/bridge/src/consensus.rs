@@ -433,10 +433,11 @@ with_rules! {
         rules.heartbeat.end_connection(to, was_answered);
     }
 
-    fn glue_rules_doubt_begin(rules, term: u64, has_leapt: bool) {
+    fn glue_rules_doubt_begin(rules, term: u64, has_leapt: bool, known_end: u64) {
         rules.promise.distrust_stored_term();
         rules.doubt = Doubt::new(term);
         rules.doubt.has_leapt = has_leapt;
+        rules.doubt.known_end = known_end;
     }
     fn glue_rules_doubt_next_pause(rules) -> u64 {
         rules.doubt.next_pause()

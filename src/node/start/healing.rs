@@ -13,12 +13,13 @@ use std::path::Path;
 
 use dqlitepy_common::shell::quoted;
 
+use crate::client::Role;
 use crate::engine::store::files::{PAGES, has_pages};
 use crate::error::{Error, Result};
 use crate::log;
 use crate::node::config::Config;
 use crate::node::directory::doubt;
-use crate::node::directory::files::{self, DirectoryLock, Join};
+use crate::node::directory::files::{self, DirectoryLock, Entry, Join};
 use crate::node::directory::inspect::{self, Damage, Prefix};
 use crate::raft_log::manifest::{EVIDENCE, VOTE_FILES};
 
@@ -123,10 +124,7 @@ pub(crate) fn heal(config: &Config) -> Result<Option<String>> {
     let is_in_doubt = damage.has_other_voters && (may_lack_entries || damage.of_votes);
     if is_in_doubt {
         doubt::mark_with_end(dir, &damage.description, damage.of_votes, salvage.known_end)?;
-        // The log that remains may not name the other members.
-        if files::load_cluster(dir).len() < 2 {
-            files::store_cluster(dir, &damage.members)?;
-        }
+        keep_members(dir, &damage)?;
     }
     let mut aside = Aside::new(dir);
     repair(&damage, &mut aside).map_err(|error| failed(dir, &error))?;
@@ -135,6 +133,25 @@ pub(crate) fn heal(config: &Config) -> Result<Option<String>> {
         false => "Nothing is lost: the rest of the directory holds the same",
     };
     Ok(Some(aside.warn(&damage.description, outcome)))
+}
+
+/// Completes cluster.yaml, because the log that remains after the repair may not name the other members.
+fn keep_members(dir: &Path, damage: &Damage) -> Result<()> {
+    let mut members = files::load_cluster(dir);
+    if members.len() < 2 {
+        members.clone_from(&damage.members);
+    }
+    for member in &damage.last_members {
+        // It may as well have left since. As a spare it is awaited only if it can have the last copy of a write.
+        if members
+            .iter()
+            .all(|it| it.id != member.id && it.address != member.address)
+        {
+            let role = Role::Spare.into();
+            members.push(Entry { role, ..member.clone() });
+        }
+    }
+    files::store_cluster(dir, &members)
 }
 
 /// Returns the reason why the damage must not be repaired automatically, or None if it may be.

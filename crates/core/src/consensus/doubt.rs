@@ -131,6 +131,13 @@ pub struct Doubt {
     highest_term: u64,
     /// The member has lost its term and vote, and has leapt to `last_term`.
     pub has_leapt: bool,
+    /// The index that this member's log is known to have reached before the loss, or 0.
+    pub known_end: u64,
+    /// True once the voters' answers have shown that they may lack an entry which this member had. That entry may have given
+    /// another member its vote, so the known roles prove nothing.
+    distrusts_roles: bool,
+    /// Whether a known member is missing from `peers` because of its role.
+    omits_members: bool,
     pause: u64,
     /// The members that must report their log end before this member may vote again, by id.
     peers: Vec<(u64, Peer)>,
@@ -167,12 +174,21 @@ impl Doubt {
     /// before it votes again. The peers are the other voters. If there is no other voter, they are the non-voting replicas
     /// (stand-bys).
     ///
+    /// All members are peers if one of them may have got its vote in a lost entry, and may have the last copy of a write. Beside
+    /// two voters, this member's loss suffices for that. More voters would have to lose the write twice, so it takes evidence
+    /// (`distrusts_roles`). Otherwise an absent spare would stop a cluster after a power loss.
+    ///
     /// `members` must combine the member lists from the log and from cluster.yaml, because the log may have lost membership
     /// changes.
     pub fn set_members(&mut self, own_id: u64, members: impl Iterator<Item = (u64, Role)> + Clone) {
         let others = |role| (members.clone()).filter_map(move |(id, of)| (of == role && id != own_id).then_some(id));
         let has_voters = others(Role::Voter).next().is_some();
-        let wanted = others(if has_voters { Role::Voter } else { Role::StandBy });
+        let is_pair = has_voters && others(Role::Voter).min() == others(Role::Voter).max();
+        let asks_all = is_pair || self.distrusts_roles;
+        let asked_role = if has_voters { Role::Voter } else { Role::StandBy };
+        let all = members.clone().filter(|(id, _)| *id != own_id);
+        let wanted = (all.clone()).filter_map(|(id, role)| (asks_all || role == asked_role).then_some(id));
+        self.omits_members = all.clone().any(|(id, _)| wanted.clone().all(|other| other != id));
         self.knows_peers = has_voters || members.clone().any(|member| member == (own_id, Role::Voter));
         self.peers.retain(|(id, _)| wanted.clone().any(|other| other == *id));
         for id in wanted {
@@ -291,9 +307,19 @@ impl Doubt {
             return false;
         }
         if self.leaders_have_ended {
-            self.end_by_peers = self.peers.iter().filter_map(|(_, peer)| peer.answer).max();
+            let best = self.peers.iter().filter_map(|(_, peer)| peer.answer).max();
+            if self.omits_members && !self.distrusts_roles && best.is_some_and(|end| self.had_more_than(end)) {
+                self.distrusts_roles = true;
+                return true;
+            }
+            self.end_by_peers = best;
         }
         !std::mem::replace(&mut self.leaders_have_ended, true)
+    }
+
+    /// Returns true if a log that ends at `end` may lack the last entry that this member is known to have stored.
+    fn had_more_than(&self, end: LogEnd) -> bool {
+        self.known_end > 0 && (end.term, end.index) < (self.last_term, self.known_end)
     }
 
     fn all_have_answered(&self) -> bool {

@@ -75,6 +75,8 @@ pub(crate) struct Damage {
     /// Whether another voter can supply the log entries that the damage has destroyed. False if this node may have committed them
     /// while it was the cluster's only voter.
     pub(crate) has_other_voters: bool,
+    /// The log's last list of members, which may lie behind the damage. Empty if it is unknown.
+    pub(crate) last_members: Vec<Entry>,
     pub(crate) members: Vec<Entry>,
 }
 

@@ -82,6 +82,7 @@ pub(super) fn find(dir: &Path, directory: &mut Directory, mut findings: Findings
         has_other_voters: me
             .is_some_and(|me| has_other_voters(dir, me, &noted, &directory.members) && !has_only_copy(me)),
         salvage,
+        last_members: directory.log.last_members.clone().unwrap_or_default(),
         members: members.clone(),
     };
 

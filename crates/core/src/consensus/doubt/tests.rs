@@ -83,6 +83,22 @@ fn the_only_voter_asks_the_stand_bys_and_a_lone_node_nobody() {
 }
 
 #[test]
+fn it_waits_for_a_spare_that_may_have_the_last_copy() {
+    let waits = |voters: u64, known_end, best| {
+        let mut doubt = Doubt::new(2);
+        doubt.known_end = known_end;
+        for random in 0..4 {
+            doubt.set_members(1, (1..=voters).map(|id| (id, Role::Voter)).chain([(9, Role::Spare)]));
+            ask(&mut doubt, random, &[(2, best), (3, best)]);
+        }
+        assert_ne!(doubt.waits_for(9), doubt.may_vote_for(best));
+        doubt.waits_for(9)
+    };
+    assert!(waits(2, 0, OWN) && waits(3, 11, OWN) && waits(3, 11, end(1, 20)));
+    assert!(!waits(3, 0, OWN) && !waits(3, 11, end(2, 11)) && !waits(3, 11, end(3, 9)));
+}
+
+#[test]
 fn a_later_leader_that_grants_the_pre_vote_has_no_newer_log() {
     let mut doubt = one_of_three();
     let before = doubt.question(2, 3, OWN, 0);
