@@ -37,11 +37,13 @@ class Completion(ctypes.Structure):
         ("tail", c_uint64),
     ]
 
-    def error(self, message: str | None) -> errors.Error:
-        error = errors.from_code(self.code, self.sqlite_code, message)
-        if self.tail:
-            error.statement_index = self.tail - 1
-        return error
+
+# This is no method: ctypes keeps its structures alive at the exit, and a method would keep this module too (closer.py).
+def error_of(result: Completion, message: str | None) -> errors.Error:
+    error = errors.from_code(result.code, result.sqlite_code, message)
+    if result.tail:
+        error.statement_index = result.tail - 1
+    return error
 
 
 class RawColumn(ctypes.Structure):

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from libdqlitepy import errors
 from libdqlitepy._binding.closer import Closer
-from libdqlitepy._library import Completion, Handle, check, lib, taken
+from libdqlitepy._library import Completion, Handle, check, error_of, lib, taken
 
 OTHER_LOOP = "the connection is busy in another event loop; open a connection for each event loop that runs at the same time"
 
@@ -121,7 +121,7 @@ class Queue:
             if result.code == errors.OK:
                 pending.end(Result(result.handle, result.last_insert_id, result.rows_affected, result.tail))
             else:
-                pending.end(result.error(message))
+                pending.end(error_of(result, message))
         if not self._waiting:
             self._loop = None
             # The task runs first, and often submits its next request. Watching anew would add a third to a short query.

@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 
 from libdqlitepy import errors
 from libdqlitepy._binding.closer import Closer
-from libdqlitepy._library import Completion, Handle, Progress, check, lib, taken
+from libdqlitepy._library import Completion, Handle, Progress, check, error_of, lib, taken
 
 T = TypeVar("T")
 
@@ -57,7 +57,7 @@ class Request:
             check(lib.dqlitepy_queue_poll(self._queue, byref(result), 1, byref(count)))
         message = taken(result.message)
         if result.code != errors.OK:
-            raise result.error(message)
+            raise error_of(result, message)
         return result
 
     def cancel(self) -> None:
