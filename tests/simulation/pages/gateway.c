@@ -266,9 +266,12 @@ static void check_answer(const struct link *link)
 	if (link->is_local || conn->request.type == STAGE || conn->request.type == FETCH || link->applied_term <= raft_of(here)->current_term) {
 		return;
 	}
-	if (conn->request.type == DQLITE_REQUEST_EXEC_SQL) {
+	const char *sql = (const char *)conn->read.data + 2 * sizeof(uint64_t);
+	/* A write with RETURNING continues a transaction too. Its rows come from the state that was proved with the lock, and COMMIT will fail. */
+	bool returns_changes = conn->request.type == DQLITE_REQUEST_QUERY_SQL && link->had_write_lock && strncmp(sql, "SET ", 4) == 0 &&
+			       link->sqlite->changes > 0;
+	if (conn->request.type == DQLITE_REQUEST_EXEC_SQL || returns_changes) {
 		bool continues = link->sqlite->in_transaction && link->sqlite->pager.is_writing == link->had_write_lock;
-		const char *sql = (const char *)conn->read.data + 2 * sizeof(uint64_t);
 		/* Without the write lock, COMMIT does the same as ROLLBACK. */
 		if (continues || strcmp(sql, "ROLLBACK") == 0 || (strcmp(sql, "COMMIT") == 0 && !link->had_write_lock)) {
 			return;
