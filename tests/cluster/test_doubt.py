@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 from support import wait_until, wire
-from support.program import addresses, run, servers
+from support.harness import Cluster
+from support.program import Server, addresses, run, servers
 
 from .disk_faults import WAIT, flip_bit, insert, kill, sql, state, wait_until_it_waits_for
 
@@ -104,7 +105,7 @@ def lose_change(node, member, change):
     (record,) = (it for it in re.findall(r"- .*\n(?:  .*\n)+", members.read_text()) if f"{member.address}\n" in it)
     earlier, role = {"promotion": (record.replace("Role: 0", "Role: 2"), 1), "addition": ("", 2)}[change]
     members.write_text(members.read_text().replace(record, earlier))
-    (node.dir / "cluster.yaml.copy").unlink()
+    (node.dir / "cluster.yaml.copy").unlink(missing_ok=True)
     entry = member.address.encode() + bytes([0, role])
     segment = next(path for path in sorted(node.dir.glob("open-*")) if entry in path.read_bytes())
     content = bytearray(segment.read_bytes())
@@ -112,14 +113,21 @@ def lose_change(node, member, change):
     segment.write_bytes(content)
 
 
-def lose_last_voter(cluster, change):
-    """Restarts all members but the one that was promoted last, without that change. Returns it, once the others wait for it."""
+def restart_without(cluster, *changes):
+    """Restarts all members but the one that was promoted last, without its `changes`. Returns them, and that one."""
     kill(*cluster.nodes)
     log = b"".join(path.read_bytes() for path in sorted(cluster.nodes[0].dir.glob("open-*")))
     *others, last = sorted(cluster.nodes, key=lambda node: log.index(node.address.encode() + b"\0\1"))
     for node in others:
-        lose_change(node, last, change)
+        for change in changes:
+            lose_change(node, last, change)
         node.serve()
+    return others, last
+
+
+def lose_last_voter(cluster, change):
+    """Returns the member whose `change` the others have lost, once they wait for it."""
+    others, last = restart_without(cluster, change)
     for node in others:
         wait_until_it_waits_for(cluster, node, last)
     return last
@@ -128,6 +136,15 @@ def lose_last_voter(cluster, change):
 @pytest.mark.parametrize("change", ["promotion", "addition"])
 def test_two_damaged_members_wait_for_a_voter_that_their_lists_lack(three, change):
     lose_last_voter(three, change).serve()
+    assert_healed(three, 10)
+
+
+@pytest.mark.long
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="docs/reference/known-faults.md")
+def test_two_damaged_members_wait_for_a_voter_of_which_they_have_no_record(three):
+    others, last = restart_without(three, "promotion", "addition")
+    assert_no_leader(others)
+    last.serve()
     assert_healed(three, 10)
 
 
@@ -146,6 +163,38 @@ def test_recover_ends_the_wait_for_a_spare(three):
     assert done.returncode == 0, done.stderr
     others[0].serve(others[:1])
     assert sql(others[:1], "CREATE TABLE u(a); SELECT count(*) FROM u") == "0"
+
+
+@pytest.mark.long
+def test_status_says_how_to_keep_writes_that_only_a_stand_by_has(tmp_path):
+    with Cluster(tmp_path, 4, node=Server) as four:
+        for node in four.nodes:
+            node.serve()
+        for node in four.nodes:
+            node.wait_for_log(" serves ")
+
+        def roles(node):
+            return dict(re.findall(r"Address: (\S+)\s+Role: (\d)", (node.dir / "cluster.yaml").read_text()))
+
+        wait_until(lambda: all(sorted(roles(node).values()) == list("0001") for node in four.nodes), WAIT, "the roles")
+        *voters, stand_by = sorted(four.nodes, key=lambda node: roles(node)[node.address])
+        sql(voters, "CREATE TABLE t(a)")
+        insert(voters, range(11))
+        for node in four.nodes:
+            wait_until(lambda node=node: any(b"row-10-" in it.read_bytes() for it in node.dir.glob("open-*")), WAIT, node.log)
+        kill(*four.nodes)
+        for node in voters:
+            flip_bit(node, 5)
+            node.serve()
+        stand_by.serve()
+        said = assert_no_leader(four.nodes).stderr
+        assert f"waits for the log of {stand_by.address}" in said
+        assert "recover from that member's directory" in said
+        kill(*four.nodes)
+        done = run("recover", "--yes", stand_by.dir)
+        assert done.returncode == 0, done.stderr
+        stand_by.serve([stand_by])
+        assert sql([stand_by], "SELECT count(*) FROM t WHERE a != 'row-10-'") == "10"
 
 
 def test_a_member_without_its_term_passes_a_leap_that_its_files_do_not_know(three):

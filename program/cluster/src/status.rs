@@ -163,7 +163,8 @@ fn show(found: &Report, removed: Option<Finding>, as_json: bool) -> Result<()> {
         ))
     }));
     if leader.is_none() && members.iter().any(|member| member.doubt().is_some()) {
-        let advice = "start the members that it waits for. If they are lost for good, use dqlitepy recover";
+        let advice = "start the members that it waits for. If they are lost for good, use dqlitepy recover. If all \
+                      run and it keeps waiting for the log of a stand-by or spare, recover from that member's directory";
         lines.push(format!("What to do: {advice}"));
     } else {
         lines.extend(survival::way_back(&found.survey));
