@@ -49,7 +49,7 @@ pub enum Expected {
     Current(Arc<dyn Fn() -> Option<Membership> + Send + Sync>),
     /// While `stored` has no ids, expects the first cluster that this process has used under `key`.
     OrFirst {
-        stored: Box<Expected>,
+        stored: Box<Self>,
         key: String,
     },
 }

@@ -69,7 +69,7 @@ impl Client {
         loop {
             match change::move_lead(&self.connector, leader, &ids, deadline) {
                 Err(error) if error.kind() == Kind::Internal && heirs.iter().any(answers) => {
-                    self.connector.pause(change::PAUSE)?
+                    self.connector.pause(change::PAUSE)?;
                 }
                 moved => return moved,
             }
