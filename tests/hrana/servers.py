@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import time
 
 from support import free_address, wait_until
 from support.harness import Cluster
@@ -13,6 +14,14 @@ from support.program import Server, run
 from .raw import Client
 
 _databases = itertools.count(1)
+
+
+def wait_for_status(member, code, text=""):
+    def says_it():
+        done = run("status", "--check", member.dir)
+        return (done.returncode == code and text in done.stderr) or time.sleep(0.5)
+
+    wait_until(says_it, 40, lambda: run("status", "--check", member.dir).stderr)
 
 
 def new_database():

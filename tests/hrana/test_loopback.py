@@ -7,8 +7,7 @@ from support import PROGRAM
 from support.network import Namespaces, call_in
 
 from .raw import Client
-from .servers import SqlCluster
-from .test_warnings import wait_for_status
+from .servers import SqlCluster, wait_for_status
 
 pytestmark = pytest.mark.needs("networks")
 LOCAL = "127.0.0.1:8080"

@@ -6,19 +6,10 @@ import time
 import pytest
 from support import wait_until
 from support.network import Namespaces, call_in
-from support.program import run
 
 from .certificates import certify, host, trusting
 from .raw import Client
-from .servers import SqlCluster, printed
-
-
-def wait_for_status(member, code, text=""):
-    def says_it():
-        done = run("status", "--check", member.dir)
-        return (done.returncode == code and text in done.stderr) or time.sleep(0.5)
-
-    wait_until(says_it, 40, lambda: run("status", "--check", member.dir).stderr)
+from .servers import SqlCluster, printed, wait_for_status
 
 
 def test_certificates_and_tokens_that_expire(own_member, tmp_path):
