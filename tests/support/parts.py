@@ -15,6 +15,7 @@ ALWAYS_IN_CI = (
     "tests/run/test_stored_folders.py",
     "tests/run/test_stored_services.py",
     # A model of each area.
+    "bindings/python/tests/test_empty_model.py",
     "bindings/python/tests/test_held_leases.py::test_random_grants",
     "bindings/python/tests/test_joined_inserts.py",
     "bindings/python/tests/test_random_calls.py::test_random_programs_in_a_cluster[Driver",
@@ -41,6 +42,9 @@ ALWAYS_IN_CI = (
     "tests/program/test_backup_follow.py::test_restores_to_random_times",
     "tests/program/test_change_feed.py::test_a_copy_stays_equal",
     "tests/program/test_check_model.py",
+    "tests/program/test_check_random_faults.py",
+    "tests/program/test_damaged_pairs.py",
+    "tests/program/test_store_check.py",
     "tests/program/test_loading_references.py::test_random_databases",
     "tests/run/test_against_files.py::test_three_hosts_behave_like_one_folder",
     "tests/run/test_file_model.py::test_files_agree_with_a_plain_folder",
@@ -50,6 +54,7 @@ ALWAYS_IN_CI = (
     "bindings/python/tests/test_host.py",
     "bindings/python/tests/test_open_hosts.py",
     "tests/program/test_check.py",
+    "tests/program/test_check_members.py",
     # A race that no model meets reliably.
     "tests/run/test_mount_edges.py::test_an_open_during_another_hosts_removal",
     "tests/library/test_commit_order.py",
