@@ -93,7 +93,7 @@ extern "C" fn database_version(_: *mut c_void, _: *const c_char) -> u64 {
 
 extern "C" fn snapshot_failed(_: *mut c_void, _: *const c_char) {}
 
-extern "C" fn profile(_: *mut c_void, _: bool, _: *mut u8, _: usize) -> usize {
+extern "C" fn profile(_: *mut c_void, _: bool, _: bool, _: *mut u8, _: usize) -> usize {
     0
 }
 

@@ -142,7 +142,7 @@ pub(crate) enum Command {
     /// Write the completions for a shell
     Completions { shell: clap_complete::Shell },
     /// Run a node, with its log on stderr
-    Serve(Serve),
+    Serve(Box<Serve>),
     /// Run a node and an unmodified program, and replicate the program's SQLite databases
     Run(Box<Run>),
     /// Move the program of `run --one-instance` to another host
