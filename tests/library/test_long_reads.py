@@ -4,6 +4,7 @@ import random
 import time
 
 import pytest
+from support import wait_until
 from support.seeds import chosen_seed
 from support.sharing import Raised
 
@@ -55,8 +56,17 @@ def test_slow_loops_see_the_rows_of_their_beginning(tmp_path, storage):
 def test_the_memory_limit_ends_a_followers_read_and_is_named(tmp_path):
     with Hosts(tmp_path, storage="memory", memory_limit_mb=64) as hosts:
         db, follower = filled(hosts.start(), "a.db"), hosts.followers[0]
-        for number in range(5):
+
+        def reads_locally(number):
+            """A copy that lags, as after its start or a large write, passes reads to the leader."""
             follower(f"rows{number} = connect('a.db').execute({READ!r})")
+            if any(it.statement == READ and it.member != follower.address for it in hosts.client.sessions().sessions):
+                follower(f"rows{number}.connection.close()")
+                return False
+            return True
+
+        for number in range(5):
+            wait_until(lambda number=number: reads_locally(number))
             for part in range(4):
                 db.execute("UPDATE t SET filler = randomblob(10000) WHERE id % 4 = ?", [part])
         with pytest.raises(Raised, match="memory limit"):
