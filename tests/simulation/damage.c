@@ -13,9 +13,9 @@
 /* The part of a data directory that `struct disk` lacks. */
 struct directory {
 	uint64_t *checksums; /* by index; each covers its index */
+	raft_index known_end;
 	bool has_bad_snapshot, has_bad_term;
 	bool is_marked, has_lost_term;
-	raft_index known_end;
 	bool has_starts;
 	union {
 		uint8_t bytes[GLUE_STARTS_SIZE];
