@@ -5,7 +5,7 @@ import http.client
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
-from contextvars import copy_context
+from contextvars import Context, copy_context
 
 import pytest
 import shared_connections
@@ -13,6 +13,7 @@ from shared_connections import INSERT, queued, stored, write, write_async
 from web_servers import UVICORN, WebServer, needs_uvicorn
 
 import libdqlitepy as db
+from libdqlitepy import aio
 from libdqlitepy._turns import membership
 
 other, pool, run = shared_connections.other, shared_connections.pool, shared_connections.run  # fixtures
@@ -160,3 +161,26 @@ def test_a_task_learns_that_its_generator_has_undone_its_changes(other, run):
 
     run(work)
     assert stored(other) == [3]
+
+
+def test_the_last_task_of_a_queue_owns_its_block(node, database):
+    async def other_block(shared, *values):
+        async with shared:
+            for value in values:
+                await shared.execute("INSERT INTO queued VALUES (?)", [value])
+
+    async def main():
+        async with aio.connect(node, database) as shared:
+            async with shared:
+                await shared.execute("CREATE TABLE queued (x)")
+                waiter = Context().run(asyncio.create_task, other_block(shared, "whole"))
+                await shared.execute_fetchall("SELECT 'the other block queues meanwhile'")
+            with pytest.raises(ZeroDivisionError):
+                async with shared:
+                    await shared.execute("INSERT INTO queued VALUES ('half')")
+                    await waiter
+                    await Context().run(asyncio.create_task, other_block(shared))
+                    raise ZeroDivisionError
+            return await shared.execute_fetchall("SELECT x FROM queued")
+
+    assert asyncio.run(main()) == [("whole",)]

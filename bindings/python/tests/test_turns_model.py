@@ -116,17 +116,34 @@ def test_threads_that_leave_things_behind(three, monkeypatch):
         in_threads(three, ask)
 
 
-def test_tasks_that_leave_things_behind(three, monkeypatch):
-    async def client(shared, first):
-        socket, litter = Context(), []
-        for number in numbers(first):
-            request = RoughRequest(SEED, number, litter)
-            (error,) = await socket.run(asyncio.gather, request.run_async(shared), return_exceptions=True)
-            told[number], socket = request.outcome(error), request.leaked or socket
+async def rough_client(shared, numbers, told, pause=None):
+    socket, litter = Context(), []
+    for number in numbers:
+        request = RoughRequest(SEED, number, litter)
+        request.delay = request.delay if pause is None else pause
+        (error,) = await socket.run(asyncio.gather, request.run_async(shared), return_exceptions=True)
+        told[number], socket = request.outcome(error), request.leaked or socket
+    for generator in litter:
+        await generator.aclose()
 
+
+@pytest.mark.parametrize("clients", [2, 3])
+def test_tasks_whose_queue_is_often_empty(node, database, connection, monkeypatch, clients):
+    async def main():
+        async with aio.connect(node, database) as shared:
+            await asyncio.gather(*(rough_client(shared, range(first, REQUESTS, clients), told, 0) for first in range(clients)))
+
+    monkeypatch.setattr(_turns, "PATIENCE_S", 600)
+    told = {}
+    connection.executescript(SCHEMA)
+    asyncio.run(main())
+    check(connection, told, 0, clients, sum(RoughRequest(SEED, number, []).fails_outside for number in told))
+
+
+def test_tasks_that_leave_things_behind(three, monkeypatch):
     async def main():
         async with aio.open("app.db", cluster=three.addresses) as shared:
-            await asyncio.gather(*(client(shared, first) for first in range(CLIENTS)))
+            await asyncio.gather(*(rough_client(shared, numbers(first), told) for first in range(CLIENTS)))
 
     monkeypatch.setattr(_turns, "PATIENCE_S", 600)
     with failovers(three) as (told, numbers):

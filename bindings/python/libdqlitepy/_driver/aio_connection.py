@@ -89,7 +89,8 @@ class AsyncConnection(Transactions):
             return cast("T", SPARE)
         since = _turns.monotonic()
         await lock.acquire()
-        is_shared = turns.owner or turns.waiters or turns.untold or turns.empty.members
+        # Without bool(), this would be one of these collections, which can become empty during the wait.
+        is_shared = bool(turns.owner or turns.waiters or turns.untold or turns.empty.members)
         takes_turn = is_shared or scope is not turns.outside or purpose == "begin"
         if purpose == "begin" or (takes_turn and not turns.is_free(scope, purpose, self._session)):
             try:
