@@ -66,6 +66,9 @@ class Project:
         ".gitignore": "/build\n/target\n__pycache__",
         "Cargo.toml": 'version = "1.2.3"',
         "src/lib.rs": "",
+        "src/tests.rs": "",
+        "fuzz/corpus/rows/input": "",
+        "tests/run/helper.py": "",
         "docs/sample.md": "",
         "docs/essay.md": "",
         "build/bin/python3": "",
@@ -78,6 +81,7 @@ class Project:
         "tests/run/test_a.py": """
 import os, pytest
 from library.test_imported import PAGE
+import helper
 def test_of_ci(): assert False
 def test_costly(): assert os.environ["DQLITEPY_TEST_SEED"] == "10203"
 @pytest.mark.long
@@ -120,13 +124,19 @@ def test_long(): exec(os.environ.get("FAULT", ""))
         print(self.said)
         return done.returncode, *re.findall(r"^(?:run|library)  +(\w+)", done.stdout, re.MULTILINE)
 
+    def column(self, name):
+        """Returns the values that the record has for each part."""
+        heading, *lines = (self.top / "tests/release-check.txt").read_text().splitlines()
+        place = heading.partition("Columns:")[2].split().index(name)
+        return {words[0]: words[place] for words in map(str.split, lines)}
+
 
 @pytest.fixture
 def project(tmp_path):
     return Project(tmp_path / "project")
 
 
-def test_a_part_resumes_and_stays_passed_until_one_of_its_inputs_changes(project, tmp_path):
+def test_a_part_resumes_and_stays_passed_until_the_product_changes(project, tmp_path):
     assert project.check(FAULT="pytest.skip('no tool')") == (1, "FAILED", "passed")
     assert project.check() == (0, "passed", "passed")
     assert "1 passed" in project.said and "==== library" not in project.said
@@ -136,27 +146,32 @@ def test_a_part_resumes_and_stays_passed_until_one_of_its_inputs_changes(project
     project.commit()
     project.git("clone", "-q", ".", tmp_path / "clone")
     project.top = tmp_path / "clone"
-    for file, expected in {
-        "docs/essay.md": (0, "passed", "passed"),
-        "tests/library/test_b.py": (1, "passed", "outdated"),
-        "tests/run/test_a.py": (1, "outdated", "passed"),
-        "docs/sample.md": (1, "outdated", "outdated"),
-        "src/lib.rs": (1, "outdated", "outdated"),
-        "src/new.rs": (1, "outdated", "outdated"),
+    for file, (state, *tests) in {
+        "docs/essay.md": ("passed", "same", "same"),
+        "tests/library/test_b.py": ("passed", "same", "edited"),
+        "docs/sample.md": ("passed", "edited", "edited"),
+        "scripts/test": ("passed", "edited", "edited"),
+        "src/tests.rs": ("passed", "edited", "edited"),
+        "scripts/rustc": ("outdated", "same", "same"),
+        "src/lib.rs": ("outdated", "same", "same"),
+        "src/new.rs": ("outdated", "same", "same"),
     }.items():
         project.append(file)
-        assert project.check("--status") == expected, file
+        assert project.check("--status") == (state == "outdated", state, state), file
+        assert re.findall(rf" {state} +(\w+)", project.said) == tests, file
         project.git("checkout", "-q", ".")
 
 
 @pytest.mark.long
-def test_an_unfinished_part_repeats_only_the_cases_that_an_edit_can_reach(project):
+def test_an_unfinished_part_repeats_edited_cases_and_after_a_change_of_the_product_all(project):
     project.append("tests/run/test_c.py", "import pytest\n@pytest.mark.long\ndef test_it(): assert False")
     assert project.check("run") == (1, "FAILED", "missing")
     for file, expected in {
         "tests/run/test_c.py": [],
         "tests/library/test_imported.py": ["2"],
-        "docs/sample.md": ["2"],
+        "docs/sample.md": [],
+        "scripts/test": [],
+        "tests/run/helper.py": [],
         "src/lib.rs": ["2"],
     }.items():
         project.append(file)
@@ -165,12 +180,52 @@ def test_an_unfinished_part_repeats_only_the_cases_that_an_edit_can_reach(projec
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("file", ["docs/sample.md", "src/lib.rs"])
-def test_even_an_undone_edit_during_a_run_discards_the_cases_that_it_can_reach(project, file):
+def test_even_an_undone_edit_of_the_product_during_a_run_discards_its_cases(project):
+    file = "src/lib.rs"
     assert project.check("run", FAULT=f"os.system('echo edit > {file}; echo > {file}')") == (1, "FAILED", "missing")
     project.git("diff", "--quiet")
     assert project.check("run") == (0, "passed", "missing")
     assert "2 passed" in project.said
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("end", "expected"), [("pass", (0, "passed")), ("1 / 0", (1, "FAILED"))], ids=["passed", "failed"])
+def test_an_edit_of_the_running_script_does_not_change_the_result(project, end, expected):
+    assert project.check("run", FAULT=f"open('scripts/test', 'w').close(); {end}")[:2] == expected
+
+
+@pytest.mark.long
+def test_the_record_counts_each_case_of_all_attempts_once(project):
+    project.append("tests/run/test_a.py", "@pytest.mark.long\n@pytest.mark.xfail\ndef test_known(): assert False")
+    project.append("tests/support/parts.py", 'PARTS["fuzzers"] = Part("")')
+    shutil.copytree(project.top / "fuzz/corpus/rows", project.top / "fuzz/corpus/sql")
+    summaries = "basic: 3 passed, 0 failed, 0 skipped\ntest result: ok. 20 passed; 0 failed;\n100 passed, 2 xfailed in 1.0s"
+    (project.top / "scripts/fuzz").write_text(f'#!/bin/sh\necho "{summaries}"\n[ "$2" != "$FINDS" ]\n')
+    assert project.check("run", "fuzzers", FAULT="1 / 0", FINDS="sql")[0] == 1
+    assert project.check("run", "fuzzers", FINDS="rows")[0] == 0
+    assert project.column("cases") == {"run": "2", "fuzzers": "246"}
+    assert project.column("expected_failures") == {"run": "1", "fuzzers": "4"}
+    assert project.column("parts_at_once") == {"run": "1", "fuzzers": "1"}
+
+
+@pytest.mark.long
+def test_parts_that_overlap_count_each_other_and_none_runs_twice(project):
+    assert project.check("run", FAULT="os.system('FAULT= scripts/release-check --again'); 1 / 0")[:2] == (1, "running")
+    assert "another call is running it" in project.said
+    assert project.check() == (0, "passed", "passed")
+    assert project.column("parts_at_once") == {"run": "2", "library": "2"}
+
+
+def test_simultaneous_calls_lose_no_line_of_the_record(project):
+    script = """
+import runpy, sys
+runner = runpy.run_path("scripts/release-check")
+for number in range(100):
+    runner["write_record"](f"{sys.argv[1]}{number}", runner["Pass"](*"1234567"))
+"""
+    calls = [subprocess.Popen([sys.executable, "-c", script, name], cwd=project.top) for name in "abc"]
+    assert [call.wait() for call in calls] == [0] * 3
+    assert len(project.column("seed")) == 300
 
 
 @pytest.mark.long
@@ -206,7 +261,7 @@ def test_a_step_that_does_not_pass_records_the_cases_of_its_programs(project, en
     output = "fuzz: rows: FOUND something\nFAILED a.py::test_it[b c] - why"
     (project.top / "scripts/fuzz").write_text(f"#!/bin/sh\necho '{output}'\n{end}\n")
     assert project.check("fuzzers")[0] == 1
-    failed = ["fuzz/rows", "a.py::test_it[b c]", f"step: fuzzers{remark}"]
+    failed = ["fuzz/rows", "a.py::test_it[b c]", f"step: fuzz target rows{remark}"]
     assert (project.top / FAILURES).read_text().splitlines() == [f"10203 fuzzers {case}" for case in failed]
 
 
