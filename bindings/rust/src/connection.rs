@@ -114,7 +114,8 @@ impl Connection {
         statement.run_batch()
     }
 
-    /// Runs one statement for its rows. The connection does nothing else until they are read or dropped.
+    /// Runs one statement for its rows. Another statement on the connection first receives the unread rows into memory,
+    /// and fails if they exceed 64 MiB.
     pub fn query(&self, sql: &str, parameters: &[Value]) -> Result<Rows<'_>> {
         if !parameters.is_empty() {
             return self.prepare(sql)?.query(parameters);

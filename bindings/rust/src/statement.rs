@@ -55,7 +55,8 @@ impl<'a> Statement<'a> {
         Ok((changes > 0).then_some(rowid))
     }
 
-    /// Runs the statement for its rows. The connection does nothing else until they are read or dropped.
+    /// Runs the statement for its rows. Another statement on the connection first receives the unread rows into memory,
+    /// and fails if they exceed 64 MiB.
     pub fn query(&mut self, parameters: &[Value]) -> Result<Rows<'a>> {
         self.bind_all(parameters)?;
         self.raw_query()
