@@ -191,8 +191,14 @@ def test_an_unsigned_sqlite_must_be_the_pinned_one(checkout):
 def test_the_permanent_address_names_the_checksum(checkout, name):
     (checkout.served / "file").mkdir()
     pack(checkout.served / "file" / locked(name, "sha1"), pinned_files(name))
-    path = locked(name, "urls").split()[0].split("/", 3)[3]
+    path = locked(name, "urls").split()[-1].split("/", 3)[3]
     checkout.run("download", f"{name}.lock", **{f"{name.upper()}_URLS": f"{checkout.address}/{path}"})
+
+
+@pytest.mark.parametrize("name", ["dqlite", "sqlite3", "mptest"])
+def test_the_archive_of_snapshots_is_the_last_address(name):
+    *makers, last = locked(name, "urls").split()
+    assert makers and all("VERSION" in address for address in makers) and "SHA1" in last
 
 
 def test_the_users_cache_outlives_a_checkout_and_is_verified(checkout):
