@@ -195,3 +195,23 @@ def test_copies_and_the_leader(node, database, tmp_path):
     reports = []
     assert (asyncio.run(main()), bool(reports)) == ((node.address, [[(1,)]] * 2), True)
     assert [name for name in dir(db.Connection) if name[0] != "_" and not hasattr(aio.Connection, name)] == []
+
+
+def test_a_cancelled_block_fails_no_call_outside_blocks(node, database):
+    async def block(shared, has_written):
+        async with shared:
+            await shared.execute("INSERT INTO t VALUES (1)")
+            has_written.set()
+            await shared.execute(f"INSERT INTO t {ENDLESS}")
+
+    async def main():
+        async with aio.connect(node, database) as shared:
+            await shared.executescript("CREATE TABLE t (x)")
+            task = asyncio.create_task(block(shared, has_written := asyncio.Event()))
+            await has_written.wait()
+            asyncio.get_running_loop().call_later(0.05, task.cancel)
+            rows = await shared.execute_fetchall("SELECT x FROM t")
+            await asyncio.wait([task])
+            return rows, task.cancelled()
+
+    assert asyncio.run(main()) == ([], True)

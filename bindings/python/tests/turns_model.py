@@ -172,7 +172,7 @@ class RoughRequest(Request):
         dice = random.Random(f"rough {seed} {number}")
         self.fails_outside, self.abandons, self.has_stranger = (dice.random() < it for it in (0.05, 0.15, 0.3))
         self.has_stranger &= self.form in ("transaction", "read_only")
-        self.litter, self.db, self.leaked, self.late_half = litter, None, None, None
+        self.litter, self.db, self.leaked, self.late_half, self.stranger = litter, None, None, None, None
 
     def run(self, db, helpers=None):
         self.db = db
@@ -203,8 +203,8 @@ class RoughRequest(Request):
         try:
             await super().run_async(db)
         finally:
-            if self.late_half:
-                await self.late_half
+            if task := self.late_half or self.stranger:
+                await task
 
     async def work_async(self, it):
         self.leaked = copy_context()  # as a server does that resumes reading its socket
@@ -214,7 +214,9 @@ class RoughRequest(Request):
             self.late_half = asyncio.ensure_future(self._write_late())
             raise
         if self.has_stranger:
-            assert await Context().run(asyncio.create_task, self.db.execute_fetchall(PARTS, [self.number])) == []
+            # It may have joined another request's `with db:`, whose transaction its cancellation would end.
+            self.stranger = Context().run(asyncio.create_task, self.db.execute_fetchall(PARTS, [self.number]))
+            assert await asyncio.shield(self.stranger) == []
 
     def outcome(self, error=None):
         """The driver cannot know that no request depends on a failed statement's lock. It never refuses a transaction()."""

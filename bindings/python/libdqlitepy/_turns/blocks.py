@@ -2,7 +2,7 @@
 
 1. A block owns the transaction from its first change. The calls of other blocks wait for that transaction's end.
 2. They take it over instead if the owner encloses them, needs their thread, or has spent PATIENCE_S outside the driver.
-3. A block whose changes somebody else has rolled back cannot commit. Calls outside blocks never wait for a block.
+3. A block whose changes somebody else has rolled back cannot commit. Calls outside blocks wait only for a cancelled block.
 """
 
 from __future__ import annotations
@@ -31,6 +31,13 @@ def would_wait_in_vain(turns: Ownership, owner: Scope, call: Call) -> bool:
 def is_owner_away(turns: Ownership, call: Call) -> bool:
     # The calls of others extend the patience, because the owner may be behind them. Endless reads must not do so for ever.
     return _turns.monotonic() >= min(turns.patient_until, turns.active_at + max(call.timeout, _turns.PATIENCE_S))
+
+
+def is_about_to_roll_back(turns: Ownership, call: Call) -> bool:
+    """A cancellation may have ended the owner's transaction. That error is only for those who have changes in it."""
+    if turns.cancelled is not turns.owner or turns.outside in turns.writers or call.purpose == "rollback":
+        return False
+    return not is_owner_away(turns, call)
 
 
 def has_nothing_to_end(turns: Ownership, call: Call, in_transaction: bool) -> bool:

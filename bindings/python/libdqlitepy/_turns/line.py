@@ -134,6 +134,8 @@ class Turns(Ownership):
     def finish(self, session: int, began: float, has_failed: bool) -> None:
         """Follows the end of the running call, which began at the time `began`."""
         self._joining = None
+        if not has_failed:
+            self.cancelled = None
         if in_transaction := _steps.in_transaction(session) == 1:
             self.note_time(self.running, began)
         elif self.owner:

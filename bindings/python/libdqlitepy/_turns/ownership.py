@@ -19,6 +19,7 @@ class Ownership:
         self.owner: Scope | None = None
         self.running: Scope | None = None
         """The scope of the call that has the lock. The drivers skip this package while no scope is involved."""
+        self.cancelled: Scope | None = None  # that of a cancelled call, until another call succeeds
         self.wants_lock = False  # whether the running statement, even one without a scope, may be waiting for the write lock
         self.writers: set[Scope] = set()  # of the open transaction
         self.last_writer: object = 0

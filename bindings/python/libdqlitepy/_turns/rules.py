@@ -96,7 +96,7 @@ def _situation_of_block(turns: Ownership, owner: Scope, call: Call) -> str:
     if call.is_locked_out and turns.blocks_thread and turns.repeats:
         return "level"  # this run_transaction keeps the lock, so nobody can join it
     if not is_another_block:
-        return "implicit"
+        return "block" if blocks.is_about_to_roll_back(turns, call) else "implicit"
     return "absent block" if blocks.is_owner_away(turns, call) else "block"
 
 
