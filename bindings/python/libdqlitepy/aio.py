@@ -248,9 +248,9 @@ class Connection(AsyncConnection, _Shortcuts):
         """As begin() of a connection that waits."""
         await self._in_turn(self._begin, parse_mode(mode), foreign_keys, purpose="change")
 
-    async def _rows_of(self, sql: str, parameters: Sequence[object]) -> list[Values]:
+    async def _rows_of(self, sql: str, parameters: Sequence[object], spare: Any = None) -> list[Values]:
         cursor = Cursor(self)
-        await cursor._execute(self, sql, parameters)
+        await cursor._execute(spare or self, sql, parameters)
         return await cursor._all_rows()
 
     async def commit(self) -> None:

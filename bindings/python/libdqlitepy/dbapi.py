@@ -250,9 +250,9 @@ class Connection(BlockingConnection):
         """
         self._locked(complete, (self._begin, parse_mode(mode), foreign_keys), purpose="change")
 
-    def _rows_of(self, sql: str, parameters: Sequence[object]) -> list[Values]:
+    def _rows_of(self, sql: str, parameters: Sequence[object], spare: Any = None) -> list[Values]:
         cursor = Cursor(self)
-        cursor._execute(self, sql, parameters)
+        cursor._execute(spare or self, sql, parameters)
         return cursor._use(cursor._all_rows)
 
     def commit(self) -> None:

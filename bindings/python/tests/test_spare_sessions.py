@@ -21,6 +21,11 @@ ALL = "SELECT a FROM t"
 VERSION = "SELECT * FROM pragma_data_version"  # a read-only transaction allows no PRAGMA statement
 WIDE = "WITH RECURSIVE n(i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM n LIMIT 50) SELECT i, zeroblob(30000) FROM n"
 ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 0 UNION ALL SELECT i FROM n) SELECT count(*) FROM n"
+VIEWS = """
+    CREATE VIEW latest AS SELECT a, changes() FROM t WHERE rowid >= last_insert_rowid() -- comment
+    ; CREATE VIEW "the ""outer"" one"("as", n) AS WITH own AS (SELECT * FROM main.[Latest]) SELECT * FROM own;
+    CREATE VIEW exchanges AS SELECT a FROM t
+"""
 
 
 def in_snapshot(connection, sql=ALL):
@@ -216,6 +221,9 @@ def test_the_name_of_a_counter_does_not_take_a_query_out_of_its_snapshot(connect
         "VALUES (total_changes(), 1 IN t, last_insert_rowid() IN t)",
         "SELECT a, (SELECT count(*) FROM main.pragma_data_version()), changes() FROM t",
         "/**/with recursive n AS (SELECT a FROM t) SELECT a, pragma_data_version.data_version > 0 FROM n, pragma_data_version",
+        "SELECT *, a, 'latest', total_changes() FROM latest; -- comment",
+        'SELECT * FROM "main"."the ""outer"" one", exchanges ORDER BY 1, 3',
+        "WITH t(b) AS (VALUES (4)) SELECT b, latest.* FROM t, LATEST ORDER BY a DESC;",
     ],
 )
 def test_a_snapshot_has_the_counters_of_its_connection(connection, other, pool, sql):
@@ -223,6 +231,7 @@ def test_a_snapshot_has_the_counters_of_its_connection(connection, other, pool, 
         cursor = it.execute(sql)
         return cursor.description, cursor.fetchall()
 
+    other.executescript(VIEWS)
     connection.executescript("INSERT INTO t VALUES (7); INSERT INTO t (rowid, a) VALUES (9, 8), (-5, -5)")
     expected = result(connection)
     with connection.transaction(read_only=True) as tx:
@@ -233,12 +242,27 @@ def test_a_snapshot_has_the_counters_of_its_connection(connection, other, pool, 
         assert result(connection) == expected
 
 
+def test_only_a_view_with_counters_waits_for_the_connection(connection, pool):
+    def rows_of(view):
+        return connection.execute(f"SELECT * FROM {view}").fetchall()
+
+    connection.executescript(VIEWS)
+    write(connection, 7, 8)
+    for _ in range(2):
+        with connection.transaction():
+            assert pool.submit(rows_of, "exchanges").result() == [(7,), (8,)]
+            waiting = queued(connection, pool, rows_of, "latest")
+        assert waiting.result() == [(8, 1)]
+
+
 def test_a_tasks_snapshot_has_the_counters_too(run):
     async def work(shared):
+        await shared.executescript(VIEWS)
         await write_async(shared, 7, 8)
         shared.row_factory = db.Row
         async with shared.transaction(read_only=True) as tx:
             assert (await tx.execute_fetchall(VERSION))[0]["data_version"]
+            assert [tuple(row) for row in await tx.execute_fetchall("SELECT * FROM latest")] == [(8, 1)]
             assert (await shared.state()).in_transaction
             return await tx.execute_fetchall("SELECT a, changes() FROM t WHERE rowid = last_insert_rowid() - ?", [1])
 

@@ -12,8 +12,8 @@ from libdqlitepy._driver.procedures import Steps, procedure
 from libdqlitepy._driver.session import Session
 from libdqlitepy._driver.spares import FOR_SNAPSHOTS
 from libdqlitepy._row import description_of
-from libdqlitepy._sql.counters import DATA_VERSION, FilledQuery, counters_of
-from libdqlitepy._sql.statement import Parameters
+from libdqlitepy._sql.counters import ALL_VIEWS, DATA_VERSION, FilledQuery, View, counters_of, counting_views, with_views
+from libdqlitepy._sql.statement import Parameters, kind_of
 from libdqlitepy._turns import messages
 from libdqlitepy._turns.scopes import Level, Purpose, Snapshot, read_only_error
 
@@ -50,17 +50,35 @@ def execute(main: Session, cursor: BaseCursor, sql: str, parameters: Parameters)
 
     snapshot = main._turns.scopes.current(cursor._level).snapshot
     query = None
+    if spare := snapshot.spare if snapshot else main._spares.at(main._spares.place_for_statement(), main):
+        yield from main._wait(cursor._leave_source())
+        # Asking before each single query would double its cost. One that the spare has prepared has passed this check.
+        may_count = snapshot.views != {} if snapshot else sql not in spare._statements
+        if may_count and (views := (yield from spare._turn(_views_of, main, spare, snapshot, sql, purpose="fetch"))):
+            if snapshot:
+                sql = with_views(sql, views)
+            else:
+                spare = None
     if snapshot and (names := counters_of(sql)):
         if DATA_VERSION in names:
             snapshot.counters.setdefault(DATA_VERSION, next(_data_versions))
         for name in names.difference(snapshot.counters):
             snapshot.counters.setdefault(name, (yield from main._turn(_counter_of, main, name, level=cursor._level)))
         query = FilledQuery(sql, snapshot.counters)
-    if spare := snapshot.spare if snapshot else main._spares.at(main._spares.place_for_statement(), main):
-        yield from main._wait(cursor._leave_source())
-        if (yield from spare._turn(run, spare, purpose="fetch")):
-            return
+    if spare and (yield from spare._turn(run, spare, purpose="fetch")):
+        return
     yield from main._turn(run, main, level=cursor._level)
+
+
+@procedure
+def _views_of(main: Session, spare: Session, snapshot: Snapshot | None, sql: str) -> Steps[dict[str, View]]:
+    if not kind_of(sql).reads or (snapshot and not (snapshot.spare and spare._in_transaction)):
+        return {}
+    if (definitions := snapshot.views if snapshot else None) is None:
+        definitions = dict((yield from main._wait(main._rows_of(ALL_VIEWS, (), spare))))
+        if snapshot:
+            snapshot.views = definitions
+    return (yield from main._ask(counting_views(sql, definitions), spare)) if definitions else {}
 
 
 @procedure

@@ -72,7 +72,7 @@ class Session(BaseConnection):
     def _prepare(self, sql: str) -> Pending:
         raise NotImplementedError
 
-    def _rows_of(self, sql: str, parameters: Sequence[object]) -> Pending:
+    def _rows_of(self, sql: str, parameters: Sequence[object], spare: Session | None = None) -> Pending:
         raise NotImplementedError
 
     # -- transactions
@@ -155,12 +155,12 @@ class Session(BaseConnection):
     # -- other calls
 
     @procedure
-    def _ask(self, inquiry: Inquiry[T]) -> Steps[T]:
+    def _ask(self, inquiry: Inquiry[T], spare: Session | None = None) -> Steps[T]:
         try:
             query = next(inquiry)
             while True:
                 try:
-                    rows = yield from self._wait(self._rows_of(*query))
+                    rows = yield from self._wait(self._rows_of(*query, spare))
                 except errors.Error as error:
                     query = inquiry.throw(error)
                 else:

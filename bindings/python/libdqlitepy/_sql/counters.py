@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from typing import NamedTuple
 
+from libdqlitepy._sql.inquiries import Inquiry
 from libdqlitepy._sql.statement import kind_of
 
 DATA_VERSION = "data_version"
@@ -18,6 +20,24 @@ _COUNTER = re.compile(
     re.IGNORECASE | re.VERBOSE,
 )
 _START = re.compile(r"[\s;]*(WITH\b(?:\s+RECURSIVE\b)?)?", re.IGNORECASE)
+_AS = re.compile(r'(?<![\w$])AS(?![\w$"])', re.IGNORECASE)
+# SQLite also takes a string for a name.
+_NAME = r"""(?:"[^"]*")+|(?:'[^']*')+|(?:`[^`]*`)+|\[[^]]*]|[\w$\x80-\U0010ffff]+"""
+_COMMENT_OR_NAME = re.compile(
+    rf"""--[^\n]*|/\*.*?(?:\*/|\Z)|(?:["`[]?main["`\]]?\s*\.\s*)?({_NAME})""", re.DOTALL | re.IGNORECASE
+)
+
+ALL_VIEWS = (
+    "SELECT name, sql FROM sqlite_master WHERE type = 'view' AND EXISTS (SELECT 1 FROM sqlite_master WHERE type = 'view' AND ("
+    + " OR ".join(f"instr(lower(sql), '{word}')" for word in _MAY_COUNT.pattern.split("|"))
+    + "))"
+)
+"""Has no rows unless one of them may use a counter."""
+
+
+class View(NamedTuple):
+    heading: str  # its name and columns, as WITH needs them
+    query: str
 
 
 def _masked(sql: str) -> str:
@@ -37,6 +57,48 @@ def counters_of(sql: str) -> set[str]:
     if not (_MAY_COUNT.search(sql) and kind_of(sql).reads):
         return set()
     return {(it[1] or it[2]).lower() for it in _COUNTER.finditer(_masked(sql))}
+
+
+def _key_of(name: str) -> str:
+    if name[0] in "\"'`":
+        return name[1:-1].replace(2 * name[0], name[0]).lower()
+    return (name[1:-1] if name[0] == "[" else name).lower()
+
+
+def _names_in(sql: str) -> set[str]:
+    return {_key_of(name) for name in _COMMENT_OR_NAME.findall(sql) if name}
+
+
+def _quoted(name: str) -> str:
+    return '"' + name.replace('"', '""') + '"'
+
+
+def counting_views(sql: str, definitions: Mapping[str, str]) -> Inquiry[dict[str, View]]:
+    """Returns the views through which a query may reach a counter, by their names in lower case."""
+    unseen, reached, wanted = {name.lower(): name for name in definitions}, {}, _names_in(sql)
+    while wanted:
+        if (name := unseen.pop(wanted.pop(), None)) and (start := _AS.search(_masked(definitions[name]))):
+            reached[name] = definitions[name][start.end() :]
+            wanted |= _names_in(reached[name])
+    views: dict[str, View] = {}
+    while name := next((it for it, query in reached.items() if counters_of(query) or _names_in(query) & views.keys()), None):
+        columns = yield "SELECT name FROM pragma_table_info(?)", (name,)
+        views[name.lower()] = View(f"{_quoted(name)}({', '.join(_quoted(it) for (it,) in columns)})", reached.pop(name))
+    return views
+
+
+def with_views(sql: str, views: Mapping[str, View]) -> str:
+    """Hides the views behind common table expressions, so that their counters are part of the query's text."""
+    masked = _masked(sql)
+    sql = sql[len(masked) - len(masked.lstrip("; \t\r\n")) : len(masked.rstrip("; \t\r\n"))]
+    if (start := _START.match(masked)) and start[1]:
+        sql = f"SELECT * FROM ({sql})"  # the views must not see the query's own tables
+    tables = ", ".join(f"{view.heading} AS ({view.query}\n)" for view in views.values())
+
+    def without_schema(found: re.Match[str]) -> str:
+        return f" {found[1]}" if found[1] and found[1] != found[0] and _key_of(found[1]) in views else found[0]
+
+    return _COMMENT_OR_NAME.sub(without_schema, f"WITH {tables} {sql}")
 
 
 class FilledQuery:

@@ -84,6 +84,7 @@ class Snapshot:
         self.levels = {first}
         self.spare: Any = None  # the driver's connection, while the transaction is open
         self.counters: dict[str, int] = {}  # that its queries have asked for, which then stay the same
+        self.views: dict[str, str] | None = None  # the rows of ALL_VIEWS, from its first query on
 
     def lose(self) -> None:
         for level in self.levels.copy():
