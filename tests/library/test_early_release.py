@@ -272,7 +272,7 @@ def test_a_frozen_holder_loses_its_early_lock(tmp_path):
         assert values(scene.plain) == [1, 2, 9]
 
 
-@pytest.mark.parametrize("last", ["whole", "open", "error"])
+@pytest.mark.parametrize("last", ["whole", "limited", "open", "error"])
 def test_no_answer_rests_on_a_base_that_a_full_disk_refuses(tmp_path, last):
     (other := tmp_path / "failing").mkdir()
     failing = faulty_disk(other, (support.ROOT / "tests/support/failing_calls.c").read_text())
@@ -291,17 +291,20 @@ def test_no_answer_rests_on_a_base_that_a_full_disk_refuses(tmp_path, last):
             commit = scene.waiting(empty.execute, "COMMIT")
             if last == "whole":
                 answer = scene.waiting(whole, scene.plain, "SELECT x FROM t", insert(1))
+            elif last == "limited":
+                check(lib.dqlitepy_session_set_max_result(Handle(scene.plain._open()), c_uint64(500)))
+                answer = scene.waiting(whole, scene.plain, "SELECT x, zeroblob(1000) FROM t", insert(1))
             else:
                 db.execute("BEGIN IMMEDIATE")
                 assert db.execute(insert(2)).lastrowid == 2
                 answer = scene.waiting(db.execute, insert(1)) if last == "error" else None
             tmp_path.with_suffix(".fault").write_text(f"submit * {errno.ENOSPC} 0 1")
         assert isinstance(commit.exception(), libdqlitepy.Error)
-        if last == "whole":
+        if is_whole := last in ("whole", "limited"):
             assert answer.result() == [([], 0, 0), ([], 1, 1)]
         else:
             assert isinstance((answer or scene.start(db.execute, "COMMIT")).exception(), errors.TransactionLostError)
-        assert values(scene.plain) == ([1] if last == "whole" else [])
+        assert values(scene.plain) == ([1] if is_whole else [])
 
 
 @pytest.mark.parametrize("first", ["SELECT 1", "SAVEPOINT sent_singly"])
@@ -312,6 +315,14 @@ def test_a_lost_lease_is_named_although_other_writers_wait(scene, first):
     answer = scene.start(whole, fenced, first, insert(1), *5000 * ["SELECT x FROM t"])
     wait_until(lambda: scene.plain.execute("DELETE FROM t WHERE x = 2") and answer.done(), 30)
     assert answer.result() == (errors.LEASE_LOST, -1) and values(scene.plain) == []
+
+
+def test_a_batch_names_its_lost_lease_too(scene):
+    with scene.connect().hold_lease(scene.name, seconds=60) as held:
+        fenced = scene.stack.enter_context(closing(held.connect()))
+    answer = scene.start(fenced.executemany, insert("NULL"), 10_000 * [()])  # without values, each is a request
+    wait_until(lambda: scene.plain.execute("DELETE FROM t WHERE x = -1") and answer.done(), 30)
+    assert isinstance(answer.exception(), errors.LeaseLostError) and values(scene.plain) == []
 
 
 def test_only_the_extension_ignores_an_invalid_variable(scene, monkeypatch):
@@ -416,6 +427,12 @@ def test_a_result_at_the_size_limit_is_refused_only_without_a_commit(scene):
     sizes = range(65360, 65560, 8)
     kept = [it for it in sizes if whole(scene.plain, insert(it), f"SELECT 1, zeroblob({it})") != (TOO_BIG, 1)]
     assert values(scene.plain) == kept and 0 < len(kept) < len(sizes)
+
+
+def test_too_large_a_result_is_named_beside_a_temporary_table(scene):
+    scene.plain.execute("CREATE TEMP TABLE own(x)")
+    check(lib.dqlitepy_session_set_max_result(Handle(scene.plain._open()), c_uint64(500)))
+    assert whole(scene.plain, insert(1), "SELECT zeroblob(1000)") == (TOO_BIG, 1)
 
 
 def check_all_or_none(db, first):

@@ -182,7 +182,7 @@ pub(crate) fn exec_batch(
                 Err(error) if !inside && error.kind() == Kind::TransactionLost => {
                     let time_left = deadline.saturating_duration_since(Instant::now());
                     if !tries.may_begin_again(time_left) || session.wake().check().is_err() {
-                        return Err(not_kept(&error, session.wake()));
+                        return Err(core.blame_lost_lease(not_kept(&error, session.wake())));
                     }
                     core.metrics().add(Count::RepeatedWrites, 1);
                 }

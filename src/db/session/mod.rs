@@ -292,6 +292,15 @@ impl Session {
         }
     }
 
+    /// Corrects the error of a writing transaction that the library itself has begun. While other writers wait, the leader
+    /// disconnects a lease's former holder before its COMMIT, so no retry would succeed.
+    pub(super) fn blame_lost_lease(&self, error: Error) -> Error {
+        match error.kind() == Kind::Retry && self.replay.has_lost_lease() {
+            true => Error::new(Kind::LeaseLost, "the session's lease is lost; nothing was changed"),
+            false => error,
+        }
+    }
+
     /// Runs a statement, and discards its rows.
     pub(crate) fn exec(&mut self, statement: &Statement<'_>, deadline: Instant) -> Result<Changes> {
         self.execute(statement, &mut Call::Exec(None), deadline)

@@ -8,7 +8,7 @@ use dqlitepy_session_rules::policy::Tries;
 
 use super::call::Call;
 use super::connection::whole::{Answers, LATE, Whole};
-use super::failure::{Failed, code};
+use super::failure::{Failed, TOO_BIG, code};
 use super::part::Part;
 use super::transaction::{Cause, RAISE_TIMEOUT, Transaction};
 use super::variants::READ_ONLY;
@@ -21,6 +21,9 @@ use crate::wire::Params;
 
 /// A message up to this size is received even above the session's limit, so that it causes the limit's own error.
 const USUAL_MESSAGE: u64 = 1 << 20;
+/// The leader grants the lock behind pending commits only for exactly this text (vendor/glue/leader/early_release.c).
+const BEGIN_EARLY: &str = "BEGIN IMMEDIATE";
+const BEGIN_IN_TURN: &str = "BEGIN EXCLUSIVE";
 
 impl Session {
     /// None of `statements` may begin or end a transaction.
@@ -41,16 +44,17 @@ impl Session {
         let writes = !statements.iter().all(|(it, _)| it.only_reads());
         let takes_lock = writes && self.settings.restriction != Restriction::ReadOnly;
         let whole = Whole {
-            begin: if takes_lock { "BEGIN IMMEDIATE" } else { "BEGIN" },
+            begin: match takes_lock {
+                // Too large a result closes the connection, so a second attempt would lack the temporary objects.
+                true if self.settings.max_result != u64::MAX && self.state.has_objects() => BEGIN_IN_TURN,
+                true => BEGIN_EARLY,
+                false => "BEGIN",
+            },
             statements,
             max_size: self.settings.max_result,
         };
         match self.run_either_way(whole, writes, answers, deadline) {
-            // While other writers wait, the leader disconnects a former holder before its COMMIT. So no retry would succeed.
-            Err(error) if takes_lock && error.kind() == Kind::Retry && self.replay.has_lost_lease() => Err(Error::new(
-                Kind::LeaseLost,
-                "the session's lease is lost; nothing was changed",
-            )),
+            Err(error) if takes_lock => Err(self.blame_lost_lease(error)),
             done => done,
         }
     }
@@ -69,6 +73,14 @@ impl Session {
                 // A variant of the statement may succeed. The next attempt must not see this one's last rowid.
                 Err(error) if [code::ERROR as i32, READ_ONLY].contains(&error.sqlite_code()) => {
                     self.leader.forget_pragmas();
+                }
+                // The results may have included pending commits, which can still be lost.
+                Err(error)
+                    if error.sqlite_code() == TOO_BIG && whole.begin == BEGIN_EARLY && whole.max_size != u64::MAX =>
+                {
+                    self.leader.forget_pragmas();
+                    let begin = BEGIN_IN_TURN;
+                    return self.run_either_way(Whole { begin, ..whole }, writes, answers, deadline);
                 }
                 done => return done.map(drop),
             }
