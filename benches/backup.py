@@ -9,6 +9,7 @@ A restore into a node always checks the database first. The figure without the c
 import argparse
 import ctypes
 import json
+import os
 import random
 import shutil
 import sqlite3
@@ -25,7 +26,7 @@ from functools import partial
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
-from support import ROOT, free_address, wait_until
+from support import LIBRARY, PROGRAM, free_address, wait_until
 from support.memory import memory_bytes
 from targets import number, print_table
 
@@ -105,8 +106,8 @@ def age(store: Path, first_write: float) -> float:
 
 
 class Bench:
-    def __init__(self, build: Path, folder: Path, megabytes: int) -> None:
-        self.program, self.library = build / "dqlitepy", ctypes.CDLL(str(build / "libdqlitepy.so"))
+    def __init__(self, program: Path, library: Path, folder: Path, megabytes: int) -> None:
+        self.program, self.library = program, ctypes.CDLL(str(library))
         self.folder, self.file, self.store = folder, folder / "app.db", folder / "store"
         self.rows = create_database(self.file, megabytes)
         self.address = free_address()
@@ -190,16 +191,26 @@ def main() -> None:
     parser.add_argument("--megabytes", type=int, default=1000, help="the size of the database")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=10, help="how long each round writes while following")
-    parser.add_argument("--build", type=Path, default=ROOT / "target/release", help="the folder of the program and the library")
+    parser.add_argument("--build", type=Path, help="the folder of the program and the library")
     parser.add_argument("--json", action="store_true")
+    parser.add_argument("--storage", choices=("memory", "file"), help="the node's storage mode")
     options = parser.parse_args()
+    if options.storage:
+        os.environ["DQLITEPY_STORAGE"] = options.storage
+    program, library = PROGRAM, LIBRARY
+    if options.build:
+        program, library = (options.build.resolve() / name for name in ("dqlitepy", "libdqlitepy.so"))
     with tempfile.TemporaryDirectory() as folder:
-        bench = Bench(options.build.resolve(), Path(folder), options.megabytes)
+        bench = Bench(program, library, Path(folder), options.megabytes)
         results = bench.measure_copies(options.rounds) | bench.measure_following(options.rounds, options.seconds)
     if options.json:
         print(json.dumps(results))
     else:
-        print_table(f"backups of {options.megabytes} MB", {name: {"measured": number(value)} for name, value in results.items()})
+        rows = {}
+        for key, value in results.items():
+            name, _, target = key.partition(" (target ")
+            rows[name] = {"measured": number(value), "target": target.removesuffix(")")}
+        print_table(f"backups of {options.megabytes} MB", rows)
 
 
 if __name__ == "__main__":

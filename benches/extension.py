@@ -264,7 +264,7 @@ def main() -> int:
     if options.hold:
         hold(options.hold)
         return 0
-    print("| work | us | baseline, us | wall ratio | CPU ratio |\n| --- | --- | --- | --- | --- |")
+    print("| time in us | library | baseline | wall ratio | CPU ratio |\n| --- | --- | --- | --- | --- |")
     with tempfile.TemporaryDirectory(prefix="dqlitepy-bench-", ignore_cleanup_errors=True) as folder:
         results = [part(Path(folder), partial(compare, options.rounds)) for name, part in PARTS.items() if name in options.parts]
     return check([figure for figures in results for figure in figures or ()])

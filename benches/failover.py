@@ -14,6 +14,7 @@ import tempfile
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
@@ -46,6 +47,7 @@ class Case:
     """A write ends the pause."""
     is_like_open: bool = False
     """The nodes are shared and use file mode. With `after_reads`, these are the defaults of `open`."""
+    title: str = ""
 
 
 def kill(node: Node) -> None:
@@ -69,6 +71,7 @@ def plug(node: Node) -> None:
     node.cluster.net.plug(node.number)
 
 
+like_open = partial(Case, after_reads=True, is_like_open=True)
 CASES = {
     "killed": Case(kill, restart, 0.1, 0.5),
     "killed-after-reads": Case(kill, restart, 0.25, 0.65, after_reads=True),
@@ -77,7 +80,9 @@ CASES = {
     "unplugged": Case(unplug, plug, 1.0, 2.0),
     "unplugged-at-rest": Case(unplug, plug, 1.2, 2.0, pause=8.0),
     "unplugged-after-rest": Case(unplug, plug, 1.0, 2.0, pause=8.0, after_write=True),
-    "unplugged-like-open": Case(unplug, plug, 1.0, 2.0, after_reads=True, is_like_open=True),
+    "stopped-like-open": like_open(stop, restart, 0.25, 0.65, title="the leader stops in order"),
+    "killed-like-open": like_open(kill, restart, 0.25, 0.65, title="the leader's process is killed"),
+    "unplugged-like-open": like_open(unplug, plug, 1.0, 2.0, title="the leader's host vanishes"),
     "paused": Case(lambda node: node.worker.pause(), lambda node: node.worker.resume(), 1.0, 2.0),
     "killed-amid-64-MB": Case(kill, restart, 0.2, 1.0, amid_large_transaction=True),
     "stopped-amid-64-MB": Case(stop, restart, 0.5, 2.5, amid_large_transaction=True),
@@ -153,7 +158,7 @@ def main() -> int:
             flush=True,
         )
         missed |= median > case.median or maximum > case.maximum
-        rows[name] = {"median": f"{median:.2f} s", "maximum": f"{maximum:.2f} s"}
+        rows[case.title or name] = {"median": f"{median:.2f} s", "maximum": f"{maximum:.2f} s"}
     print_table("until the next write", rows)
     return int(missed)
 

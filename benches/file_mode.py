@@ -255,7 +255,7 @@ def table(given: argparse.Namespace, folder: Path) -> str:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--library", default=large_data.TOP / "target/release/libdqlitepy.so", type=Path)
+    parser.add_argument("--library", default=large_data.LIBRARY, type=Path)
     parser.add_argument("--out", default=large_data.TOP / "build/bench", type=Path, help="for the data; it has to be on a disk")
     add_options(parser)
     given = parser.parse_args()

@@ -30,7 +30,7 @@ import support
 from support.memory import memory_bytes
 from support.metrics import metric_values
 
-TOP = support.ROOT
+TOP, LIBRARY = support.ROOT, support.LIBRARY
 MB = 1_000_000
 PATIENCE = 1800
 MOST_LOG_MB = 20_000
@@ -331,7 +331,7 @@ def table(given: argparse.Namespace, folder: Path) -> str:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--library", default=TOP / "target/release/libdqlitepy.so", type=Path)
+    parser.add_argument("--library", default=LIBRARY, type=Path)
     parser.add_argument("--out", default=TOP / "build/bench", type=Path, help="for the data; it has to be on a disk")
     add_options(parser)
     given = parser.parse_args()

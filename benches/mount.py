@@ -39,7 +39,7 @@ WITH_FILES = ("--one-instance", "--lease", "60s", "--files", "*")
 # A name, a figure and its target.
 Row = tuple[str, float, float]
 INSERT, OPEN = "FUSE requests for an INSERT", "FUSE requests to open, read and close"
-READS = "reading 1,000 small files, wall ratio"
+READS = "reading 1,000 small files, times as long"
 # The kernel keeps these three from their targets, so they must only not get worse (docs/reference/performance.md).
 # SQLite's own system calls exceed two targets (docs/internals/mount.md#requests). On a busy machine an open overtakes the
 # release of the connection before it, and costs as much as beside another one.
@@ -138,7 +138,7 @@ def statements(folder: Path, rounds: int) -> Iterator[Row]:
         yield "FUSE requests for a cached SELECT", requests_of(http, partial(select, db)), 2
         yield INSERT, requests_of(http, partial(db.execute, "INSERT INTO added VALUES (1)")), 6
         ratio = median_ratio(rounds, partial(seconds_of_scans, db), partial(seconds_of_scans, plain))
-        yield "repeated scan of 8 MB, wall ratio", ratio, 2
+        yield "repeated scan of 8 MB, times as long", ratio, 2
         db.execute("PRAGMA synchronous = NORMAL")
         yield f"{INSERT} with synchronous=NORMAL", requests_of(http, partial(db.execute, "INSERT INTO added VALUES (1)")), 6
         db.executescript(f"PRAGMA synchronous = FULL; {orm_table('notes', owner='integer', created='datetime', name='text')}")
@@ -219,7 +219,7 @@ def pgbench(folder: Path, rounds: int, profiles: bool) -> Iterator[Row]:
             as_postgres("pgbench", "--host", home, "--initialize", "--quiet")
         for options in ("--client=1", "--client=4 --skip-some-updates", "--select-only"):
             ours, theirs = (partial(seconds_of_transaction, home, *options.split()) for home in homes)
-            yield f"pgbench {options}, wall ratio", median_ratio(rounds, ours, theirs), math.inf
+            yield f"pgbench {options}, times as long", median_ratio(rounds, ours, theirs), math.inf
         if profiles:
             print_profile(folder, pid, http, partial(seconds_of_transaction, homes[0]))
 

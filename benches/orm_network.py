@@ -105,7 +105,7 @@ class Bench:
     def commits(self) -> str:
         return number(sum(program("result = sum(it.result() for it in writers)") for program in self.programs) / 100)
 
-    def figures(self) -> Iterator[tuple[str, str, str]]:
+    def figures(self, has_rates: bool) -> Iterator[tuple[str, str, str]]:
         plain = self.shortest(READS, 0)
         yield "three reads", self.round_trips(self.shortest(READS, self.rtt) - plain), ""
         self.start_writers(WRITES["add, with AUTOCOMMIT"])
@@ -115,8 +115,9 @@ class Bench:
         for name, request in WRITES.items():
             plain = self.shortest(request, 0)
             delayed = self.shortest(request, self.rtt)
-            self.start_writers(request)
-            yield name, self.round_trips(delayed - plain), self.commits()
+            if has_rates:
+                self.start_writers(request)
+            yield name, self.round_trips(delayed - plain), self.commits() if has_rates else ""
         if self.leader() != self.first_leader:
             sys.exit("the leader has changed, so the figures are void")
 
@@ -125,6 +126,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rtt", type=float, default=30, help="the round trip in ms (default: 30)")
     parser.add_argument("--systems", nargs="+", choices=SYSTEMS, default=SYSTEMS)
+    parser.add_argument("--no-rates", action="store_true", help="leave out the commits of many clients")
     options = parser.parse_args()
     if reason := why_no_slow_links():
         sys.exit(reason)
@@ -133,7 +135,7 @@ def main() -> None:
     rows: dict[str, dict[str, str]] = {}
     for system in options.systems:
         with ExitStack() as stack:
-            for name, round_trips, commits in Bench(system, options.rtt, stack).figures():
+            for name, round_trips, commits in Bench(system, options.rtt, stack).figures(not options.no_rates):
                 cells = {f"RT, {system}": round_trips, f"commits, {system}": commits}
                 rows.setdefault(name, {}).update(cells)
                 print(f"{name}: {cells}", file=sys.stderr)

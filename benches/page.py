@@ -1,9 +1,12 @@
 """Runs the commands of the manual's performance page, and writes their figures into its tables.
 
 The page chooses the rows and columns. Each cell comes from the printed table with the same first heading, row and column.
+DQLITEPY_LIBRARY and DQLITEPY_PROGRAM choose the build. A failed command leaves its rows as they were, and the others still run.
 """
 
 import argparse
+import os
+import platform
 import re
 import subprocess
 import sys
@@ -14,6 +17,8 @@ from pathlib import Path
 TOP = Path(__file__).resolve().parents[1]
 PAGE = TOP / "docs/reference/performance.md"
 OUTPUTS = TOP / "build/bench/page"
+# An interrupted benchmark removes its servers and folders.
+TIME_LIMIT = "timeout --foreground --signal=INT --kill-after=10 400"
 
 
 def commands_of(page: str) -> list[str]:
@@ -42,13 +47,25 @@ def fill(page: str, output: str) -> tuple[str, list[str]]:
     return "\n".join(lines), missing
 
 
+def with_machine(page: str) -> str:
+    """Replaces the first paragraph, which says where the figures come from."""
+    title, _, rest = page.split("\n\n", 2)
+    model = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
+    processors = f"{os.cpu_count()} processors ({model[1] if model else platform.machine()})"
+    memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 2**30
+    kernel = ".".join(platform.release().split(".")[:2])
+    return (
+        f"{title}\n\nAll figures come from one run on {processors}, with {memory:.0f} GiB of memory and Linux {kernel}.\n\n{rest}"
+    )
+
+
 def output_of(command: str, is_saved: bool) -> str:
     path = OUTPUTS / re.sub(r"\W+", "-", command.partition("benches/")[2])
     if not is_saved:
         began = time.monotonic()
         with path.open("w") as file:
             # A benchmark also fails if it misses a target, and such figures belong on the page too.
-            code = subprocess.call(command, shell=True, cwd=TOP, stdout=file)
+            code = subprocess.call(f"{TIME_LIMIT} {command}", shell=True, cwd=TOP, stdout=file)
         print(f"{command}: exit code {code} after {time.monotonic() - began:.0f} s", flush=True)
     return path.read_text() if path.exists() else ""
 
@@ -63,7 +80,8 @@ def main() -> int:
     OUTPUTS.mkdir(parents=True, exist_ok=True)
     output = "\n\n".join(output_of(command, given.saved) for command in commands)
     page, missing = fill(PAGE.read_text(), output)
-    PAGE.write_text(page)
+    PAGE.write_text(page if missing else with_machine(page))
+    print(*re.findall(r"(?:^\|.*\n)+", page, re.MULTILINE), sep="\n")
     written = len(list(rows_of(page.split("\n")))) - len(missing)
     print(f"{written} rows were written")
     if missing and not given.only:

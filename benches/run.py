@@ -248,7 +248,7 @@ def machine():
 
 def main():
     parser = argparse.ArgumentParser()
-    parser.add_argument("--library", default=TOP / "target/release/libdqlitepy.so", type=Path)
+    parser.add_argument("--library", default=os.environ.get("DQLITEPY_LIBRARY", TOP / "target/release/libdqlitepy.so"), type=Path)
     parser.add_argument("--rounds", type=int, default=9)
     parser.add_argument("--seconds", type=float, default=0.4, help="for each kind of call in each round")
     parser.add_argument("--peer", action="store_true", help="also the stand-in for the Go shim, in its chroot (root)")

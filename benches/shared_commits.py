@@ -6,6 +6,7 @@ target gives the exit code 1.
 
 import argparse
 import os
+import statistics
 import sys
 import tempfile
 import time
@@ -59,16 +60,18 @@ class Case(NamedTuple):
 
 def cases(wait: float) -> dict[str, list[Case]]:
     return {
+        "distant": [
+            Case("two writes on distant hosts, in each RT", "two_writes", False, wait, 0, wait, 7),
+            Case("`add` on distant hosts, in each RT", "adds", False, wait, 0, wait, 1.2),
+        ],
         "waits": [
-            Case("two writes, three hosts, in each RT", "two_writes", False, wait, 0, wait, 7),
-            Case("add, leader's host, in each RT", "adds", True, wait, 0, wait, 8),
-            Case("add, three hosts, in each flush time of ten RT", "adds", False, wait / 10, wait, wait, 5),
-            Case("add, three hosts, in each RT", "adds", False, wait, 0, wait, 1.2),
+            Case("`add` on the leader's host, in each RT", "adds", True, wait, 0, wait, 8),
+            Case("`add` with slow disks, in each flush time of ten RT", "adds", False, wait / 10, wait, wait, 5),
         ],
         "cloud": [
-            Case("cloud: two writes, three hosts, in each second", "two_writes", False, 0.5, 2, 1000),
-            Case("cloud: add, leader's host, in each second", "adds", True, 0.5, 2, 1000),
-            Case("cloud: add, three hosts, in each second", "adds", False, 0.5, 2, 1000),
+            Case("two writes in a cloud, in each second", "two_writes", False, 0.5, 2, 1000),
+            Case("`add` in a cloud, in each second", "adds", False, 0.5, 2, 1000),
+            Case("the same with all clients on the leader's host", "adds", True, 0.5, 2, 1000),
         ],
     }
 
@@ -97,6 +100,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--wait", type=float, default=150, help="the long round trip or flush in ms (default: 150)")
     parser.add_argument("--seconds", type=float, default=3, help="the time for each figure (default: 3)")
+    parser.add_argument("--rounds", type=int, default=1, help="each figure is their median (default: 1)")
     parser.add_argument("--parts", nargs="+", choices=list(cases(0)), default=list(cases(0)))
     parser.add_argument("--systems", nargs="+", choices=SYSTEMS, default=SYSTEMS)
     options = parser.parse_args()
@@ -118,8 +122,11 @@ def main() -> int:
                 program(f"clients = {16 if at == bench.first_leader else 6}{TOOLS}")
             columns |= dict.fromkeys(["ordinary", SHARED] if system == "library" else [system], bench)
         for case in (it for part in options.parts for it in cases(options.wait)[part]):
-            for column, bench in columns.items():
-                rate = measure(bench, flush, case, column == SHARED, options.seconds)
+            rates: dict[str, list[float]] = {column: [] for column in columns}
+            for column in [*columns] * options.rounds:
+                rates[column].append(measure(columns[column], flush, case, column == SHARED, options.seconds))
+            for column in columns:
+                rate = statistics.median(rates[column])
                 rows.setdefault(case.name, {})[column] = number(rate)
                 if case.target and column == SHARED:
                     figures.append(Figure(case.name, rate, ">=", case.target))

@@ -19,8 +19,11 @@ from schemas import BANK, REVISIONS, USERS, WIDE, Schema
 from systems import Counters, Library, Postgres, Sqlite, System, ask, build_host, isolate
 from targets import Figure, check, number, print_table
 
-MODES = {"memory": "memory mode", "file": "file mode"}
-SYSTEMS = {**MODES, "packed": "packed log", "sqlite": "SQLite", "postgres": "PostgreSQL"}
+# isort: split
+from support import LIBRARY  # systems has made it importable
+
+MODES = {"memory": "memory mode", "file": "plain log"}
+SYSTEMS = {"open": "library", **MODES, "packed": "packed log", "sqlite": "SQLite", "postgres": "PostgreSQL"}
 TARGET_MEGABYTES = 30
 MAX_ROUNDS = 2000
 # PostgreSQL checkpoints every five minutes, which at ten writes a second is after this many.
@@ -151,7 +154,7 @@ def start(stack: ExitStack, folder: Path, programs: dict[str, Path], kinds: list
     for kind in kinds:
         if kind in MODES:
             yield from ((MODES[kind] + build, Library(stack, folder, program, kind)) for build, program in programs.items())
-        elif kind == "packed":
+        elif kind in ("open", "packed"):
             yield SYSTEMS[kind], Library(stack, folder, programs[""], kind)
         else:
             yield SYSTEMS[kind], (Sqlite if kind == "sqlite" else Postgres)(stack, folder, programs[""])
@@ -220,18 +223,18 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--workloads", nargs="+", choices=WORKLOADS)
     parser.add_argument("--megabytes", nargs="+", type=int, default=[TARGET_MEGABYTES, 300])
-    parser.add_argument("--systems", nargs="+", choices=SYSTEMS)
+    parser.add_argument("--systems", nargs="+", choices=SYSTEMS, help="open is the library with the defaults of `open`")
     parser.add_argument("--clients", nargs="+", help="L1 is one client on the leader's host, and F16 are 16 on a follower's")
     parser.add_argument("--rounds", type=int, default=5, help="the least number of turns")
     parser.add_argument("--seconds", type=float, default=0.2, help="for each turn")
     parser.add_argument("--quick", action="store_true", help="do not wait for snapshots, and so leave out their cost")
     parser.add_argument("--steady", type=int, metavar="RATE", help="one client's writes a second, from checkpoint to checkpoint")
-    parser.add_argument("--library", type=Path, default=Path(__file__).parents[1] / "target/release/libdqlitepy.so")
+    parser.add_argument("--library", type=Path, default=LIBRARY)
     parser.add_argument("--earlier", type=Path, metavar="LIBRARY", help="another build, for columns of its own")
     parser.add_argument("--dir", default="/dev/shm", help="for the disks' images")
     given = parser.parse_args()
     given.workloads = given.workloads or list(PACKED_KILOBYTES if given.steady else WORKLOADS)
-    given.systems = given.systems or [it for it in SYSTEMS if it != ("memory" if given.steady else "packed")]
+    given.systems = given.systems or [it for it in SYSTEMS if it not in ("open", "memory" if given.steady else "packed")]
     if given.steady is not None:
         if given.steady < 1 or given.clients or given.quick or not set(given.workloads) <= set(PACKED_KILOBYTES):
             parser.error(f"--steady needs a rate above 0, no --clients or --quick, and one of {', '.join(PACKED_KILOBYTES)}")

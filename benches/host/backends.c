@@ -20,7 +20,8 @@ static void keep_text(struct client *client, const void *text, size_t size)
 static void library_open(struct client *client, const char *address)
 {
 	(void)address;
-	must(dqlitepy_session_open(node, "app.db", &client->connection.number));
+	dqlitepy_handle *session = &client->connection.number;
+	must(uri[0] != '\0' ? dqlitepy_open(uri, session) : dqlitepy_session_open(node, "app.db", session));
 	must(dqlitepy_session_exec(client->connection.number, "PRAGMA busy_timeout = 100000", -1, NULL, NULL));
 }
 

@@ -39,6 +39,10 @@ typedef void transaction(const struct load *, struct client *);
 
 extern const struct backend LIBRARY, SQLITE, POSTGRESQL;
 extern dqlitepy_handle node;
+/* Empty, unless the node and its sessions come from dqlitepy_open. */
+extern char uri[];
+/* A build that is given as --earlier may lack it. */
+#pragma weak dqlitepy_open
 
 transaction *find_transaction(const char *name);
 _Noreturn void fail(const char *why);

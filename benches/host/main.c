@@ -1,5 +1,5 @@
 /*
- * Arguments: "memory", "file" or "packed" with ADDRESS FOLDER MEMBERS, "sqlite" with FILE, or "postgres" with CONNINFO.
+ * Arguments: "open", "memory", "file" or "packed" with ADDRESS FOLDER MEMBERS, "sqlite" with FILE, or "postgres" with CONNINFO.
  * Each line of input is a command, and gets one line of JSON:
  *
  *   script SQL                                    runs the SQL
@@ -23,6 +23,7 @@
 enum { MAX_CLIENTS = 64 };
 
 dqlitepy_handle node;
+char uri[8192];
 
 static struct load load;
 static struct client clients[MAX_CLIENTS];
@@ -54,6 +55,14 @@ static double now(void)
 
 static void start_node(const char *mode, const char *address, const char *folder, const char *members)
 {
+	if (strcmp(mode, "open") == 0) {
+		if (strpbrk(folder, "%&?#") != NULL) {
+			fail("the folder's name has a character that is special in a URI");
+		}
+		snprintf(uri, sizeof uri, "file:app.db?dir=%s&address=%s&cluster=%s&require_tls=no", folder, address, members);
+		must(dqlitepy_open(uri, &node));
+		return;
+	}
 	must(dqlitepy_node_create_with_cluster(dqlitepy_generate_node_id(address), address, folder, members, &node));
 	must(dqlitepy_node_set_storage(node, strcmp(mode, "memory") == 0 ? DQLITEPY_STORAGE_MEMORY : DQLITEPY_STORAGE_FILE));
 	/* An earlier build may lack the function for settings. */

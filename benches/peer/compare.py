@@ -22,6 +22,7 @@ from typing import Any, NamedTuple
 
 HERE = Path(__file__).resolve().parent
 TOP = HERE.parents[1]
+LIBRARY = os.environ.get("DQLITEPY_LIBRARY", TOP / "target/release/libdqlitepy.so")
 ROWS = 1000
 NODES = range(3)
 PATIENCE = 90
@@ -272,7 +273,7 @@ def report(systems: Sequence[System], results: dict[tuple[Case, System], list[Re
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--library", default=TOP / "target/release/libdqlitepy.so", type=Path)
+    parser.add_argument("--library", default=LIBRARY, type=Path)
     parser.add_argument("--earlier", type=Path, metavar="LIBRARY", help="another build to compare with")
     parser.add_argument("--peers", nargs="*", choices=["hiqlite", "etcd"], default=["hiqlite", "etcd"])
     parser.add_argument("--hiqlite", help="the built program of benches/peer/hiqlite (default: build it, which takes minutes)")
