@@ -1,8 +1,10 @@
-"""A leader that stops gives its lead away first, in processes of their own."""
+"""A leader that stops gives its lead away first."""
 
 import itertools
+from contextlib import closing
 
-from support import wait_until
+import libdqlitepy
+from support import free_address, wait_until
 from support.harness import SLOW_TIMERS, voters
 
 GIVE_LEAD = 0.5  # seconds that a stop spends on it at most; half of them on asking the other voters
@@ -41,3 +43,18 @@ def test_stop_gives_the_lead_away(tmp_path):
     """Only a stop that has used up its time, and says so, is tried again."""
     folders = (tmp_path / str(number) for number in itertools.count())
     wait_until(lambda: hands_over(next(folders)), 10, "a handover")
+
+
+def test_a_handover_waits_for_an_heir_that_has_just_started(tmp_path):
+    """With the leader's short timers, one transfer ends before the promise that the heir keeps after its start."""
+    addresses = [free_address(), free_address()]
+    with (
+        libdqlitepy.Node(addresses[0], tmp_path / "first", network_latency_ms=35) as first,
+        libdqlitepy.Node(addresses[1], tmp_path / "heir", cluster=addresses) as heir,
+        closing(libdqlitepy.Client(addresses)) as client,
+    ):
+        wait_until(lambda: sum(it.role == libdqlitepy.VOTER for it in client.cluster()) == 2, 20)
+        heir.stop()
+        heir.start()
+        first.handover()
+        assert [it.address for it in client.cluster() if it.role == libdqlitepy.VOTER] == [heir.address]

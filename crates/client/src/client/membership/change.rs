@@ -9,6 +9,7 @@ use crate::client::connection::queries::unexpected;
 use crate::client::connection::queries::{Member, members};
 use crate::client::connection::{Broken, Conn};
 use crate::client::leader::connector::Connector;
+use crate::client::membership::probe::probe;
 use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::wire::{Request, Response, Role};
@@ -104,6 +105,35 @@ pub(super) fn move_lead(connector: &Connector, leader: &str, heirs: &[u64], dead
         return Err(Error::new(Kind::Retry, nobody));
     }
     Err(Error::internal(failures.join("; ")))
+}
+
+/// Like `move_lead`, but repeats a refused transfer while an heir votes and answers, because a member takes no part in elections
+/// just after its start. The time for that counts from `began`.
+pub(super) fn offer_lead(
+    connector: &Connector,
+    leader: &str,
+    heirs: &[u64],
+    began: Instant,
+    deadline: Instant,
+) -> Result<()> {
+    // Each attempt delays writes, and the caller needs time after a failure too.
+    let last = began + limits::CHANGE.min(deadline.saturating_duration_since(began) / 2);
+    let has_heir = || {
+        let present = connector
+            .dial(leader, last)
+            .and_then(|mut conn| members(&mut conn, last));
+        let mut present = present.unwrap_or_default();
+        present.retain(|it| it.role == Role::Voter && heirs.contains(&it.id));
+        probe(connector, &present, last).iter().any(|it| it.online)
+    };
+    loop {
+        match move_lead(connector, leader, heirs, deadline) {
+            Err(error) if error.kind() == Kind::Internal && Instant::now() < last && has_heir() => {
+                connector.pause(PAUSE)?
+            }
+            moved => return moved,
+        }
+    }
 }
 
 fn try_lead(connector: &Connector, leader: &str, id: u64, doing: &str, deadline: Instant) -> Result<()> {

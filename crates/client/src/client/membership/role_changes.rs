@@ -120,7 +120,7 @@ pub fn handover(connector: &Connector, me: u64, deadline: Instant) -> Result<()>
     let half = Instant::now() + deadline.saturating_duration_since(Instant::now()) / 2;
     let given = give_role(connector, &mut peers, me, half);
     if *my_address == leader {
-        change::move_lead(connector, &leader, &roles::next_leaders(&peers, me), deadline)?;
+        change::offer_lead(connector, &leader, &roles::next_leaders(&peers, me), began, deadline)?;
     }
     // The promotion of a member that has stopped would block this change for the rest of the time. The steps above may
     // have waited for the same promotion, so their time counts.
@@ -182,7 +182,13 @@ pub(super) fn step_down(
     if roles::next_leaders(peers, me).is_empty() {
         give_role(connector, peers, me, deadline)?;
     }
-    change::move_lead(connector, leader, &roles::next_leaders(peers, me), deadline)
+    change::offer_lead(
+        connector,
+        leader,
+        &roles::next_leaders(peers, me),
+        Instant::now(),
+        deadline,
+    )
 }
 
 /// Promotes another member to the role of `me`, and updates `peers`. Returns false if no candidate is online.

@@ -24,8 +24,7 @@ impl Client {
             let peers = probe(&self.connector, &present, deadline);
             let heirs = roles::next_leaders(&peers, leads.map_or(0, |member| member.id));
             let is_candidate = |member: &&Member| member.role == Role::Voter && member.address != leader;
-            let heirs: Vec<_> = heirs.iter().filter_map(|id| find(&present, *id).ok()).collect();
-            let moved = self.offer_lead(&leader, &heirs, deadline);
+            let moved = change::offer_lead(&self.connector, &leader, &heirs, Instant::now(), deadline);
             (moved, present.iter().filter(is_candidate).collect())
         } else {
             let doing = format!("node {id} cannot lead");
@@ -53,27 +52,10 @@ impl Client {
                     format!("{leader} has taken the leadership instead: it is preferred, or another transfer runs");
                 return Err(Error::new(Kind::Retry, text));
             }
-            self.offer_lead(&leader, &[member], deadline)?;
+            change::offer_lead(&self.connector, &leader, &[member.id], Instant::now(), deadline)?;
             leader = self.connector.leader(deadline)?.1;
         }
         Ok(())
-    }
-
-    /// Repeats a refused transfer while an heir answers, because a member takes no part in elections just after its start.
-    fn offer_lead(&self, leader: &str, heirs: &[&Member], deadline: Instant) -> Result<()> {
-        let ids: Vec<_> = heirs.iter().map(|heir| heir.id).collect();
-        // Each attempt delays writes, and the diagnosis needs time too.
-        let now = Instant::now();
-        let last = now + limits::CHANGE.min(deadline.saturating_duration_since(now) / 2);
-        let answers = |heir: &&Member| Instant::now() < last && self.state_of(&heir.address, last).is_ok();
-        loop {
-            match change::move_lead(&self.connector, leader, &ids, deadline) {
-                Err(error) if error.kind() == Kind::Internal && heirs.iter().any(answers) => {
-                    self.connector.pause(change::PAUSE)?;
-                }
-                moved => return moved,
-            }
-        }
     }
 
     fn state_of(&self, address: &str, deadline: Instant) -> Result<Option<More>> {
