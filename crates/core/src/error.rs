@@ -87,6 +87,8 @@ pub enum Detail {
     Yielded,
     /// A certificate is usable, but its key is not.
     TlsKey,
+    /// TLS itself has refused a handshake, so a retry is useless.
+    TlsHandshake,
 }
 
 /// The library's error type: a kind, a human-readable message, and SQLite's extended result code (0 = none).

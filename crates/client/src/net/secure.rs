@@ -4,14 +4,12 @@ use std::io;
 
 use parking_lot::Mutex;
 
-use crate::error::{Error, Kind, Result};
+use crate::error::{Detail, Error, Kind, Result};
 use crate::net::key::IS_PRIVATE;
 use crate::tls::{Fault, NEEDS_TLS, NOT_ACCEPTED, Reason, Session, Tls};
 
 /// The size of one read: a whole TLS record with its overhead.
 const INCOMING: usize = (16 << 10) + 512;
-
-const HANDSHAKE: &str = "TLS handshake: ";
 
 /// The unencrypted socket under a TLS session.
 pub(super) trait Raw {
@@ -49,17 +47,17 @@ pub(super) fn shake_hands(socket: &impl Raw, tls: &Tls, host: &str) -> Result<Op
     if is_plain && tls.accepts_plain() {
         return Ok(None);
     }
-    let kind = match failure.kind() {
-        _ if fault(&failure).is_some() => Kind::Invalid,
-        io::ErrorKind::TimedOut => Kind::Timeout,
-        _ => Kind::Retry,
+    let (kind, detail) = match failure.kind() {
+        _ if fault(&failure).is_some() => (Kind::Invalid, Detail::TlsHandshake),
+        io::ErrorKind::TimedOut => (Kind::Timeout, Detail::None),
+        _ => (Kind::Retry, Detail::None),
     };
     let message = match failure.kind() {
         _ if ended(&failure) => "the node closed the connection, as nodes without TLS do".to_owned(),
         io::ErrorKind::TimedOut => "no answer before the deadline".to_owned(),
         _ => failure.to_string(),
     };
-    Err(Error::new(kind, format!("{HANDSHAKE}{message}")))
+    Err(Error::new(kind, format!("TLS handshake: {message}")).with_detail(detail))
 }
 
 fn exchange(socket: &impl Raw, session: &mut Session) -> io::Result<()> {
@@ -97,10 +95,10 @@ pub fn was_refused(error: &io::Error) -> bool {
 }
 
 /// Returns true if `error` reports mismatched TLS settings, a rejected certificate or a private node, so that a retry is useless.
-/// The check uses the message text, because nodes report these as ordinary error responses.
+/// Only the text identifies a refusal after the handshake, because it arrives as an ordinary error response or a broken connection.
 pub fn is_tls_mismatch(error: &Error) -> bool {
     let says = |text| error.message().contains(text);
-    says(NEEDS_TLS) || says(IS_PRIVATE) || says(NOT_ACCEPTED) || (error.kind() == Kind::Invalid && says(HANDSHAKE))
+    says(NEEDS_TLS) || says(IS_PRIVATE) || says(NOT_ACCEPTED) || error.detail() == Detail::TlsHandshake
 }
 
 impl Secure {
