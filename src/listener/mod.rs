@@ -208,7 +208,7 @@ impl Listener {
         let mut thread = self.thread.lock();
         if thread
             .as_ref()
-            .is_some_and(|it| it.as_pthread_t() == sys::this_thread())
+            .is_some_and(|it| it.as_pthread_t() == dqlitepy_c_library::this_thread())
         {
             // `admit` closes its own listener: the loop ends after this event, nobody can wait for it
             // here.

@@ -8,7 +8,6 @@ use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
-use std::time::UNIX_EPOCH;
 
 use parking_lot::Mutex;
 use twox_hash::XxHash3_64;
@@ -88,7 +87,7 @@ impl Home {
     fn open(&self) -> Option<(File, String)> {
         let file = File::open(&self.lock_file).ok()?;
         let found = file.metadata().ok()?;
-        let created = found.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+        let created = dqlitepy_c_library::birth(&file, &found);
         let identity = format!("{} {} {}", self.id, found.ino(), created.unwrap_or_default().as_nanos());
         Some((file, format!("-{:016x}-", XxHash3_64::oneshot(identity.as_bytes()))))
     }

@@ -85,7 +85,7 @@ impl Background {
             let thread = sys::spawn(name, move || {
                 drop(background.state.lock());
                 run(&background, &weak);
-                let me = sys::this_thread();
+                let me = dqlitepy_c_library::this_thread();
                 background.state.lock().threads.retain(|thread| *thread != me);
                 background.changed.notify_all();
             });
@@ -175,7 +175,10 @@ impl Background {
         let mut state = self.state.lock();
         state.stopping = true;
         self.changed.notify_all();
-        while state.threads.iter().any(|thread| *thread != sys::this_thread())
+        while state
+            .threads
+            .iter()
+            .any(|thread| *thread != dqlitepy_c_library::this_thread())
             && !self.changed.wait_until(&mut state, deadline).timed_out()
         {}
     }

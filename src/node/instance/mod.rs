@@ -581,7 +581,7 @@ fn end(core: Arc<Core>) -> Result<()> {
     // With its descriptors, which whoever waits may count.
     drop(core);
     // The threads of the next start may get other heaps, and each heap would keep the memory of one raft log.
-    crate::sys::trim_heaps();
+    dqlitepy_c_library::trim_heaps();
     stopped
 }
 

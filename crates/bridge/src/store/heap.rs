@@ -28,7 +28,7 @@ impl Heap {
         };
         if size >= LARGE && self.untrimmed.fetch_add(size as u64, Relaxed) + size as u64 >= allowed() {
             self.untrimmed.store(0, Relaxed);
-            dqlitepy_os::sys::trim_heaps();
+            dqlitepy_c_library::trim_heaps();
         }
     }
 }

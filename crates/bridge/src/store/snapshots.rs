@@ -147,7 +147,7 @@ impl Storage {
         self.store.release_space();
         // Large entries come and go on several threads, and each thread's heap would keep their memory.
         if self.file.is_some() && self.budget.log_allowance().is_some() {
-            dqlitepy_os::sys::trim_heaps();
+            dqlitepy_c_library::trim_heaps();
         }
         let needs_pages = |snapshot: &SnapshotFile| !snapshot.format().is_ok_and(|format| format != CHECKPOINT_FORMAT);
         let path = self.dir.join(files::PAGES);

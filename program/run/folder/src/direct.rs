@@ -55,7 +55,7 @@ impl Caller for &mut dyn Mover {
         file.sync_all()?;
         let found = file.metadata()?;
         protocol::copy(&mut file, &mut File::create_new(copy)?, found.len())?;
-        Ok((protocol::stamp(&found), found.mode()))
+        Ok((protocol::stamp(&file, &found), found.mode()))
     }
 
     fn download(&mut self, file: File) -> Answer<()> {

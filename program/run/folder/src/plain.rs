@@ -101,7 +101,7 @@ pub(crate) fn has_gaps(path: &Path) -> bool {
 /// Returns a text that changes with every write.
 pub(crate) fn stamp(path: &Path) -> String {
     parts(path)
-        .map(|(_, found)| protocol::stamp(&found))
+        .map(|(suffix, found)| protocol::stamp_at(&with_suffix(path, suffix), &found))
         .collect::<Vec<_>>()
         .join(" ")
 }

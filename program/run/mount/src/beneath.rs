@@ -41,11 +41,12 @@ pub(crate) fn path_of(file: &File) -> PathBuf {
 
 /// Returns the flags of a program's `open` that apply beneath. The kernel has handled the others.
 pub(crate) fn passed_flags(flags: i32) -> OFlags {
-    OFlags::from_bits_retain((flags & (libc::O_ACCMODE | libc::O_TRUNC)).cast_unsigned()) | OFlags::CLOEXEC
+    OFlags::from_bits_retain((flags & (dqlitepy_c_library::O_ACCMODE | libc::O_TRUNC)).cast_unsigned())
+        | OFlags::CLOEXEC
 }
 
 pub(crate) fn reopen(file: &File, flags: i32) -> io::Result<File> {
-    if flags & (libc::O_NOATIME | libc::O_ACCMODE | libc::O_TRUNC) == libc::O_NOATIME {
+    if flags & (libc::O_NOATIME | dqlitepy_c_library::O_ACCMODE | libc::O_TRUNC) == libc::O_NOATIME {
         return untouched::open(&path_of(file), 0);
     }
     Ok(rustix::fs::open(path_of(file), passed_flags(flags), Mode::empty())?.into())

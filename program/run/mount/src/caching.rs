@@ -72,7 +72,7 @@ impl Tree {
 
     /// Waits until the kernel asks for the name of a file again that is no longer cacheable.
     pub(crate) fn expire_name(&self, found: &Metadata) {
-        let node = self.node(self.origin(found).number);
+        let node = self.node(self.number(found));
         await_expiry(node.ok().and_then(|it| it.cached_name).map(|(_, given)| given));
     }
 

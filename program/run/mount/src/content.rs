@@ -177,7 +177,7 @@ impl Tree {
             self.nodes.lock().get(id)?.connection = None;
         }
         if size == 0 {
-            let is_new = self.begin_upload(id, &open.file.metadata()?, true)?;
+            let is_new = self.begin_upload(id, &open.file, &open.file.metadata()?, true)?;
             open.writing.lock().is_new = is_new;
         }
         self.modify(open, thread, Edit::Resize(size), |file| file.set_len(size))

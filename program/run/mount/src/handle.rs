@@ -48,7 +48,7 @@ pub(crate) struct Writing {
 }
 
 pub(crate) fn is_writable(flags: i32) -> bool {
-    flags & libc::O_ACCMODE != libc::O_RDONLY
+    flags & dqlitepy_c_library::O_ACCMODE != libc::O_RDONLY
 }
 
 /// SQLite opens a database with these flags since 3.31, and few other programs do. Only its lock proves it.

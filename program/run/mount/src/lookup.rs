@@ -123,9 +123,9 @@ impl Tree {
             .is_some_and(|it| it.place == *place);
         let is_known = || path.as_ref().is_some_and(|path| self.context.folder.knows(path));
         if is_reserved && found.len() > 0 && !is_known() && beneath::announced_size(&file).is_none() {
-            return self.enter(place, &found);
+            return self.enter(place, &file, &found);
         }
-        let origin = self.origin(&found);
+        let origin = self.origin(&file, &found);
         let measured = &self.context.measured;
         let pages = database.as_ref().map(|database| {
             let own = (!is_reserved).then(|| self.measure(place, database, thread));
@@ -176,13 +176,13 @@ impl Tree {
     }
 
     /// Describes a file by its shared inode.
-    pub(crate) fn enter(&self, place: &Place, found: &Metadata) -> io::Result<Description> {
-        let origin = self.origin(found);
+    pub(crate) fn enter(&self, place: &Place, file: &File, found: &Metadata) -> io::Result<Description> {
+        let origin = self.origin(file, found);
         Ok(self.count(Description::new(origin.number, found)?, place, origin))
     }
 
     fn enter_directory(&self, place: &Place, directory: File, found: &Metadata) -> io::Result<Description> {
-        let description = self.enter(place, found)?;
+        let description = self.enter(place, &directory, found)?;
         if limits::can_spare(&directory) {
             self.nodes
                 .lock()

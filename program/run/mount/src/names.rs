@@ -51,7 +51,7 @@ impl Tree {
         if matches!(kind, Kind::Directory) {
             self.announce_directory(place, true);
         }
-        self.enter(place, &file.metadata()?)
+        self.enter(place, &file, &file.metadata()?)
     }
 
     fn announce_directory(&self, place: &Place, exists: bool) {
@@ -76,7 +76,7 @@ impl Tree {
         let (file, directory) = (self.changeable(id)?, self.changeable(place.parent)?);
         let _turn = self.turn(true)?;
         rustix::fs::linkat(CWD, path_of(&file), &*directory, &place.name, AtFlags::SYMLINK_FOLLOW)?;
-        self.enter(place, &file.metadata()?)
+        self.enter(place, &file, &file.metadata()?)
     }
 
     pub(crate) fn remove_directory(&self, place: &Place) -> io::Result<()> {
@@ -118,7 +118,7 @@ impl Tree {
     fn retain(&self, file: &File, place: &Place) {
         if let Ok(found) = file.metadata()
             && let is_database = (found.len() == PLACEHOLDER_SIZE || announced_size(file).is_some())
-            && let Ok(node) = self.nodes.lock().get(self.origin(&found).number)
+            && let Ok(node) = self.nodes.lock().get(self.number(&found))
         {
             // With another name, it may stay in the kernel's cache for long.
             let is_needed =
@@ -177,7 +177,7 @@ impl Tree {
             if let Some((file, _)) = replaced.as_ref().filter(|_| !flags.contains(RenameFlags::EXCHANGE)) {
                 self.retain(file, to);
             }
-            let ids: Vec<u64> = ends.iter().map(|it| self.origin(it).number).collect();
+            let ids: Vec<u64> = ends.iter().map(|it| self.number(it)).collect();
             self.nodes.lock().moved(
                 &ids,
                 &[

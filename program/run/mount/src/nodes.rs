@@ -39,15 +39,18 @@ pub(crate) struct Origin {
 }
 
 impl Origin {
-    pub(crate) fn of(found: &Metadata, device: u64) -> Self {
-        let fits = found.dev() == device && (ROOT + 1..HASHED).contains(&found.ino());
+    pub(crate) fn of(file: &File, found: &Metadata, device: u64) -> Self {
         Self {
-            number: if fits {
-                found.ino()
-            } else {
-                HASHED | (hash((found.dev(), found.ino())) % HASHED)
-            },
-            generation: hash(found.created().ok()) >> 32,
+            number: Self::number_of(found, device),
+            generation: hash(dqlitepy_c_library::birth(file, found)) >> 32,
+        }
+    }
+
+    pub(crate) fn number_of(found: &Metadata, device: u64) -> u64 {
+        if found.dev() == device && (ROOT + 1..HASHED).contains(&found.ino()) {
+            found.ino()
+        } else {
+            HASHED | (hash((found.dev(), found.ino())) % HASHED)
         }
     }
 }

@@ -9,10 +9,11 @@ use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dqlitepy_c_library::O_ACCMODE;
 use dqlitepy_files::Edit;
 use dqlitepy_folder::protocol::PLACEHOLDER_SIZE;
 use fuser::FopenFlags;
-use libc::{O_ACCMODE, O_EXCL, O_RDONLY, O_RDWR, O_TRUNC, O_WRONLY};
+use libc::{O_EXCL, O_RDONLY, O_RDWR, O_TRUNC, O_WRONLY};
 use parking_lot::Mutex;
 use rustix::fs::{Mode, OFlags};
 
@@ -160,8 +161,10 @@ impl Tree {
                 .map_or(Ok(false), |path| folder.knows_after_change(path))?;
             // A hard link outside the mount may keep a placeholder that has lost its path.
             let is_at = |path: &String| {
-                let present = self.walk(path.as_ref()).and_then(|it| it.metadata());
-                present.is_ok_and(|it| self.origin(&it) == self.origin(&found))
+                let present = self
+                    .walk(path.as_ref())
+                    .and_then(|it| Ok(self.origin(&it, &it.metadata()?)));
+                present.is_ok_and(|it| it == self.origin(&file, &found))
             };
             if !is_known && (file.metadata()?.nlink() == 0 || !path.as_ref().is_none_or(is_at)) {
                 return fail(libc::ESTALE);
@@ -218,12 +221,13 @@ impl Tree {
             let is_plain = replacement.is_none() && self.connection(id).is_none();
             // A host that was cut off learns only now that the database is deleted. Reads would be outdated, and writes lost.
             if let Some(place) = node.place.as_ref().filter(|_| is_plain && is_known) {
-                let is_replaced = self.origin(&self.examine(place)?.1) != self.origin(&found);
+                let present = self.examine(place)?;
+                let is_replaced = self.origin(&present.0, &present.1) != self.origin(&file, &found);
                 if is_replaced && is_writable(flags) && !is_like_sqlite(flags) {
                     return fail(libc::ESTALE);
                 }
             }
-            let is_new = self.begin_upload(id, &found, flags & O_TRUNC != 0)?;
+            let is_new = self.begin_upload(id, &file, &found, flags & O_TRUNC != 0)?;
             let file = if is_plain && flags & O_TRUNC != 0 {
                 self.edit(id, &file, Edit::Resize(0), || beneath::reopen(&file, flags))
             } else if is_plain {
@@ -249,7 +253,7 @@ impl Tree {
                     file: Arc::new(file),
                     flags,
                     may_connect,
-                    twin: is_twin.then(|| self.origin(&found).number),
+                    twin: is_twin.then(|| self.number(&found)),
                     writing: Mutex::new(writing),
                 },
                 is_plain,
@@ -459,7 +463,7 @@ impl Tree {
         thread: u32,
     ) -> io::Result<(Description, Opened)> {
         let file = Arc::new(file);
-        let description = self.enter(place, &file.metadata()?)?;
+        let description = self.enter(place, &file, &file.metadata()?)?;
         let node = description.attributes.ino.0;
         self.nodes.lock().hold(node, &file)?;
         if may_connect {

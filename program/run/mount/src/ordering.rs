@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use dqlitepy_files::{Edit, Recorder, Turn};
 use parking_lot::{Mutex, MutexGuard};
@@ -76,8 +76,9 @@ impl Tree {
     }
 
     /// Returns whether an open file is new, or is about to be written anew because the caller `empties` it.
-    pub(crate) fn begin_upload(&self, id: u64, found: &Metadata, empties: bool) -> io::Result<bool> {
-        let is_recent = (found.created()).is_ok_and(|time| time.elapsed().unwrap_or_default() < LONGEST_UPLOAD);
+    pub(crate) fn begin_upload(&self, id: u64, file: &File, found: &Metadata, empties: bool) -> io::Result<bool> {
+        let age = |birth| UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(birth);
+        let is_recent = dqlitepy_c_library::birth(file, found).is_some_and(|birth| age(birth) < LONGEST_UPLOAD);
         if empties && !is_recent {
             let moments = self.moments();
             self.nodes.lock().get(id)?.moments = moments;

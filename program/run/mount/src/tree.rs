@@ -57,8 +57,12 @@ impl Tree {
         })
     }
 
-    pub(crate) fn origin(&self, found: &Metadata) -> Origin {
-        Origin::of(found, self.device)
+    pub(crate) fn origin(&self, file: &File, found: &Metadata) -> Origin {
+        Origin::of(file, found, self.device)
+    }
+
+    pub(crate) fn number(&self, found: &Metadata) -> u64 {
+        Origin::number_of(found, self.device)
     }
 
     pub(crate) fn node(&self, id: u64) -> io::Result<Node> {
@@ -108,7 +112,7 @@ impl Tree {
         let anchor = self.nodes.lock().anchor(id);
         if let Some((directory, Some(name))) = anchor
             && let Ok(file) = beneath::child(&directory, &name)
-            && self.origin(&file.metadata()?) == node.origin
+            && self.origin(&file, &file.metadata()?) == node.origin
         {
             return Ok(Arc::new(file));
         }
@@ -118,7 +122,7 @@ impl Tree {
         // The folder replaces the file of a database whenever it likes, and the kernel repeats an open only once.
         let is_database =
             || is_private(id) && found.is_file() && path.to_str().is_some_and(|it| self.context.folder.knows(it));
-        if self.origin(&found) == node.origin || is_database() {
+        if self.origin(&file, &found) == node.origin || is_database() {
             Ok(file)
         } else {
             fail(libc::ESTALE)

@@ -385,7 +385,7 @@ fn send_database(settings: &'static Settings, link: &mut Link, source: &Path) ->
     let upload = Message::Upload {
         size: found.len(),
         mode: found.mode(),
-        stamp: protocol::stamp(&found),
+        stamp: protocol::stamp(&file, &found),
     };
     upload
         .send(link)

@@ -6,7 +6,7 @@
 use std::fs::{File, Metadata};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
-use std::time::UNIX_EPOCH;
+use std::time::Duration;
 
 /// The size of every placeholder in bytes. It is no multiple of 512, so no SQLite file has it, and `unlink` needs only a `stat`
 /// to pass on other files.
@@ -98,12 +98,17 @@ impl Snapshot {
 }
 
 /// Returns a text that changes when the file is written or replaced, but not when it is renamed.
-pub fn stamp(file: &Metadata) -> String {
+pub fn stamp(file: &File, found: &Metadata) -> String {
+    format_stamp(found, dqlitepy_c_library::birth(file, found))
+}
+
+/// Like `stamp`, for the result of `symlink_metadata`.
+pub fn stamp_at(path: &Path, found: &Metadata) -> String {
+    format_stamp(found, dqlitepy_c_library::birth_at(path, found))
+}
+
+fn format_stamp(file: &Metadata, birth: Option<Duration>) -> String {
     // File systems reuse inodes at once.
-    let birth = file
-        .created()
-        .ok()
-        .and_then(|time| time.duration_since(UNIX_EPOCH).ok());
     let birth = birth.unwrap_or_default().as_nanos();
     format!(
         "{}.{birth} {} {}.{}",

@@ -11,7 +11,7 @@ use std::io::{self, ErrorKind, Read, Write};
 
 pub use files::{
     JOURNAL_REFUSAL, PLACEHOLDER_SIZE, RECORD_LOCKS, REPLACEMENT_PREFIX, Snapshot, begins_like_side_file,
-    is_hot_journal, is_same_file, journal_database, stamp,
+    is_hot_journal, is_same_file, journal_database, stamp, stamp_at,
 };
 
 pub const SQLITE_HEADER: &[u8; 16] = b"SQLite format 3\0";

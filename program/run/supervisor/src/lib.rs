@@ -15,7 +15,7 @@
 //! | `activity`, `member`, `companion` | the program's state; calls to the cluster; hooks around each start |
 //! | `grant` | one grant of a lease |
 //! | `program`, `descendants`, `privacy` | check and start the program; find and end its processes; decide whom the node serves |
-//! | `reporter`, `starting`, `parts`, `options`, `check`, `clock`, `heaps`, `periodic`, `status` | the messages of the crate `dqlitepy-folder`, and other basics |
+//! | `reporter`, `starting`, `parts`, `options`, `check`, `clock`, `periodic`, `status` | the messages of the crate `dqlitepy-folder`, and other basics |
 
 #![deny(unsafe_code)]
 
@@ -29,7 +29,6 @@ mod deadlines;
 mod descendants;
 mod files;
 mod grant;
-mod heaps;
 mod host;
 mod instances;
 mod leaving;
@@ -58,7 +57,7 @@ pub use reaper::launch;
 
 /// Runs the program to its end, and returns the exit code.
 pub fn run(options: Run) -> i32 {
-    heaps::limit();
+    dqlitepy_c_library::limit_heaps();
     let ended = match &options.attach {
         Some(directory) => attach::run(directory, &options.program),
         None => host::run(options).inspect(|code| {

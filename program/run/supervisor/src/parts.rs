@@ -28,6 +28,11 @@ pub(super) struct Parts {
 
 impl Parts {
     pub(super) fn find() -> Result<Self> {
+        if !dqlitepy_c_library::CAN_PRELOAD {
+            return Err(Failure::new(
+                "this dqlitepy is built for musl, and preloading needs glibc. What to do: start `dqlitepy run` with --mount",
+            ));
+        }
         let program = env::current_exe().map_err(|error| Failure::new(format!("finding this program: {error}")))?;
         let named = env::var_os("DQLITEPY_RUN_PARTS").filter(|it| !it.is_empty());
         let candidates = named.map_or_else(

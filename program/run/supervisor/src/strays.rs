@@ -83,7 +83,7 @@ fn search_descriptors(pid: Pid, outside: &Outside) {
         let fdinfo = process.join("fdinfo").join(entry.file_name());
         let flags = i32::from_str_radix(&field(&fdinfo, "flags:")?, 8).ok()?;
         // A new child has the node's files until its exec, and closing one of those here would release its locks.
-        if flags & libc::O_ACCMODE != libc::O_RDWR || !is_local(&fdinfo) || is_of_node(&process) {
+        if flags & dqlitepy_c_library::O_ACCMODE != libc::O_RDWR || !is_local(&fdinfo) || is_of_node(&process) {
             return None;
         }
         // The program may reuse the number at any time, so the file is pinned and checked again.

@@ -84,7 +84,7 @@ impl Replica {
             |error: io::Error| Failure::new(format!("{} cannot be watched: {error}", selection.root.display()));
         let root = File::open(&rule.root).map_err(failed)?;
         let gate = Arc::new(Gate::new(host).map_err(failed)?);
-        let mut index = Index::load(&rule.directory, stamp(&root.metadata().map_err(failed)?));
+        let mut index = Index::load(&rule.directory, stamp(&root, &root.metadata().map_err(failed)?));
         let busy = Busy::load(&rule.directory);
         if index.has_booted {
             index.distrust(|inode| busy.may_have(inode) || busy.has(WATCHED));

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::time::{Instant, UNIX_EPOCH};
+use std::time::Instant;
 
 use dqlitepy_base::failure::Result;
 use dqlitepy_folder::lock;
@@ -380,10 +380,10 @@ impl<'a> Round<'a> {
             suspects.note_change(path);
             let Content { id, size, .. } = entry.content;
             if before.is_some_and(|it| it.inode == inode && (it.entry.content.id != id || patched.contains(&id)))
-                && let Ok(Some((_, found))) = self.replica.root.find(path)
+                && let Ok(Some((place, found))) = self.replica.root.find(path)
             {
                 // A new file may get the inode of the one that it has replaced.
-                let born = found.created().ok().and_then(|it| it.duration_since(UNIX_EPOCH).ok());
+                let born = dqlitepy_c_library::birth_at(&place.path, &found);
                 let is_new = found.ino() != inode || born.is_some_and(|it| it.as_nanos() as i64 >= entry.modified);
                 let is_exact = is_new || shape(&found) == (size, entry.modified);
                 suspects.note_overwrite(path, is_exact, Instant::now());
