@@ -7,11 +7,12 @@ from pathlib import Path
 
 import pytest
 from support import PROGRAM
+from support.log_formats import is_packed, packed_segments
 from support.program import all_vote, status
 from support.slow_links import SlowLinks, why_no_slow_links
 
 from .file_hosts import ANNOUNCED, active, stored, switch
-from .hosts import IDLE, execute, plain_database, plain_rows, unmount_below
+from .hosts import IDLE, Host, execute, plain_database, plain_rows, unmount_below
 from .recipes import wait_slowly
 from .releases import EARLIER
 
@@ -88,55 +89,90 @@ while True:
         sys.stdout.write(f"failed {row}: {error.sqlite_errorname} {cause}\\n")
     time.sleep(0.02)
 """
+COMMIT = r"committed (\w{32})\n"
 FAILURE = r"failed (\w{32}): (.*)\n"
+
+
+class LoadedCluster:
+    """Hosts that begin with the earlier release, each with a writer."""
+
+    def __init__(self, cluster, storage):
+        self.cluster = cluster
+        plain_database(cluster[1].folder / "app.db", 0)
+        for host in cluster.nodes:
+            self.start(host, EARLIER, "--storage", storage)
+        self.wait_for_all()
+
+    def start(self, host, program, *options):
+        writer = (sys.executable, "-uc", WRITER, host.folder / "app.db")
+        host.spawn_command(program, *host.run_words(options, writer)[1:])
+
+    def wait_for_commits(self, members):
+        def commits(host):
+            return len(re.findall(COMMIT, host.log()))
+
+        goals = {host: commits(host) + 20 for host in members}
+        wait_slowly(lambda: all(commits(host) >= goal for host, goal in goals.items()), 60, "commits on each host")
+
+    def wait_for_all(self):
+        self.wait_for_commits(self.cluster.nodes)
+        wait_slowly(lambda: all_vote(self.cluster), 60, lambda: status(self.cluster))
+
+    def move_to(self, program, leader_first):
+        leader = self.cluster.leader()
+        for host in sorted(self.cluster.nodes, key=lambda host: host is leader, reverse=leader_first):
+            assert host.stop() == 143
+            self.wait_for_commits(other for other in self.cluster.nodes if other is not host)
+            self.start(host, program)
+            self.wait_for_all()
+
+    def check(self):
+        logs = "".join(log.read_text() for log in self.cluster.work.glob("node*.log"))
+        expected, failures = set(re.findall(COMMIT, logs)), re.findall(FAILURE, logs)
+        print(f"{len(expected)} acknowledged commits; failures: {failures}")
+        # A transaction fails if another writer is first at the new leader.
+        assert [error for _, error in failures if "another writer has changed the database" not in error] == []
+        for host in self.cluster.nodes:
+            counter, *rows = host.rows("app.db")
+            assert not expected - set(rows) and not {row for row, _ in failures} & set(rows)
+            assert int(counter) == len(rows) == len(set(rows))
+            assert host.sql("app.db", "PRAGMA integrity_check") == ["ok"]
 
 
 @pytest.mark.parametrize("storage", ["memory", "file"])
 @pytest.mark.parametrize("leader_first", [True, False], ids=["leader_first", "leader_last"])
 def test_an_upgrade_under_load_loses_no_commit(hosts, storage, leader_first):
+    loaded = LoadedCluster(hosts(3), storage)
+    loaded.move_to(PROGRAM, leader_first)
+    loaded.check()
+
+
+@pytest.mark.release(since="0.8")
+@pytest.mark.parametrize("leader_first", [True, False], ids=["leader_first", "leader_last"])
+def test_an_upgrade_under_load_and_back_with_a_new_packed_member(hosts, leader_first):
     cluster = hosts(3)
-    plain_database(cluster[1].folder / "app.db", 0)
+    loaded = LoadedCluster(cluster, "file")
+    loaded.move_to(PROGRAM, leader_first)
 
-    def start(host, program, *options):
-        writer = (sys.executable, "-uc", WRITER, host.folder / "app.db")
-        host.spawn_command(program, *host.run_words(options, writer)[1:])
+    # The new member replaces an old one, so that it votes and can lead.
+    new = Host(cluster, cluster.net.grow(), list=cluster.list)
+    loaded.start(new, PROGRAM, "--storage", "file")
+    loaded.wait_for_commits([new])
+    old, cluster.nodes[-1] = cluster.nodes[-1], new
+    assert old.stop() == 143
+    execute(PROGRAM, "remove", "--yes", cluster.list, old.address)
+    loaded.wait_for_all()
 
-    def logged(pattern, *members):
-        return {found for host in members for found in re.findall(pattern, host.log())}
+    def check_under_the_new_member():
+        transfer = (PROGRAM, "transfer", "--yes", cluster.list, new.address)
+        wait_slowly(lambda: cluster.leader() is new or execute(*transfer, check=False).returncode == 0, 60, new.log)
+        loaded.wait_for_all()
+        loaded.check()
+        assert [is_packed(host.dir) for host in cluster.nodes] == [False, False, True] and packed_segments(new.dir)
 
-    def acknowledged(*members):
-        return logged(r"committed (\w{32})\n", *members)
-
-    def wait_for_commits(members):
-        goals = {host: len(acknowledged(host)) + 20 for host in members}
-        wait_slowly(lambda: all(len(acknowledged(host)) >= goal for host, goal in goals.items()), 60, "commits on each host")
-
-    def wait_for_all():
-        wait_for_commits(cluster.nodes)
-        wait_slowly(lambda: all_vote(cluster), 60, lambda: status(cluster))
-
-    for host in cluster.nodes:
-        start(host, EARLIER, "--storage", storage)
-    wait_for_all()
-    leader, expected, failures = cluster.leader(), set(), set()
-    for host in sorted(cluster.nodes, key=lambda host: host is leader, reverse=leader_first):
-        assert host.stop() == 143
-        expected |= acknowledged(host)
-        failures |= logged(FAILURE, host)
-        wait_for_commits(other for other in cluster.nodes if other is not host)
-        start(host, PROGRAM)
-        wait_for_all()
-
-    expected |= acknowledged(*cluster.nodes)
-    failures |= logged(FAILURE, *cluster.nodes)
-    print(f"{len(expected)} acknowledged commits; failures: {failures}")
-    # A transaction fails if another writer is first at the new leader.
-    assert [error for _, error in failures if "another writer has changed the database" not in error] == []
-    for host in cluster.nodes:
-        counter, *rows = host.rows("app.db")
-        assert not expected - set(rows) and not {row for row, _ in failures} & set(rows)
-        assert int(counter) == len(rows) == len(set(rows))
-        assert host.sql("app.db", "PRAGMA integrity_check") == ["ok"]
+    check_under_the_new_member()
+    loaded.move_to(EARLIER, leader_first)
+    check_under_the_new_member()
 
 
 @pytest.mark.release(since="0.4")
