@@ -15,6 +15,7 @@ use super::store::Storage;
 use super::{cipher, sys, temporary_files, write_text};
 use crate::error::{Error, Kind};
 use crate::monitoring::Monitor;
+use crate::raft_log::survey;
 use crate::store::Store;
 
 /// The state that the C code reaches through the `data` argument of its callbacks.
@@ -221,6 +222,22 @@ pub(super) unsafe extern "C" fn answered(data: *mut c_void, size: usize, failed:
     // SAFETY: see `callbacks`.
     let callbacks = unsafe { callbacks(data) };
     let _ = catch_unwind(AssertUnwindSafe(|| callbacks.owner.answered(size, failed)));
+}
+
+/// Passes an encoded raft configuration to `Owner::add_voters`. Returns false on failure.
+///
+/// # Safety
+/// `bytes` points to `size` bytes.
+// SAFETY: no other code defines this name.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_owner_add_voters(node: Option<&Callbacks>, bytes: *const u8, size: usize) -> bool {
+    let Some(node) = node.filter(|_| size > 0) else {
+        return true;
+    };
+    // SAFETY: the caller's promise.
+    let bytes = unsafe { std::slice::from_raw_parts(bytes, size) };
+    let add = || survey::configuration(bytes).is_none_or(|members| node.owner.add_voters(&members).is_ok());
+    catch_unwind(AssertUnwindSafe(add)).unwrap_or(false)
 }
 
 /// Returns the node's storage as a raw `Arc` pointer, or NULL on failure. `glue_store_close` releases the pointer. If `node` is

@@ -245,11 +245,27 @@ unsafe extern "C" fn glue_doubt_log(id: u64, address: *const c_char, reason: *co
         match reason.map(CStr::to_string_lossy) {
             Some(reason) => log::warn(format_args!(
                 "node {id} at {address} is in doubt, because it may have lost acknowledged writes: {reason}. It does not vote \
-                 until it has caught up with a leader or has heard all other voters. If one of them is lost for good, see \
-                 `dqlitepy recover` (API: dqlitepy_node_recover)"
+                 until it has caught up with a leader or has heard all members that may have them. If one of those is lost for \
+                 good, see `dqlitepy recover` (API: dqlitepy_node_recover)"
             )),
             None => log::info(format_args!("node {id} at {address} is no longer in doubt")),
         }
+    });
+}
+
+/// Logs the members that a node in doubt waits for.
+///
+/// # Safety
+/// `addresses` points to `count` NUL-terminated strings.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_doubt_log_peers(id: u64, addresses: *const *const c_char, count: usize) {
+    let _ = catch_unwind(|| {
+        // SAFETY: the caller's promise.
+        let address = |at| unsafe { CStr::from_ptr(*addresses.add(at)) }.to_string_lossy();
+        let all = (0..count).map(address).collect::<Vec<_>>().join(" and ");
+        log::info(format_args!(
+            "node {id} needs a leader, or answers from {all}, before it votes again"
+        ));
     });
 }
 

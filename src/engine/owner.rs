@@ -4,6 +4,7 @@ use std::os::fd::OwnedFd;
 
 use super::cipher;
 use crate::error::Result;
+use crate::raft_log::survey::Member;
 use crate::tls::SharedSession;
 
 /// How a starting node initialises its Raft state.
@@ -78,7 +79,7 @@ pub(crate) enum Reach {
 
 /// The callbacks that the C engine makes to the Rust node that owns it.
 ///
-/// Except for `prepare`, `connect` and `lost`, they run on the engine's event loop and must not block.
+/// Except for `prepare`, `connect`, `add_voters` and `lost`, they run on the engine's event loop and must not block.
 pub(crate) trait Owner: Send + Sync {
     /// Checks and prepares the files in the data directory, and decides how Raft starts. Called after the directory is locked and
     /// before the node runs.
@@ -102,6 +103,11 @@ pub(crate) trait Owner: Send + Sync {
     /// database.
     fn database_version(&self, _database: &str) -> Option<u64> {
         None
+    }
+    /// Durably records the voters among `members`, before the log or a snapshot stores that list. After an error the list is not
+    /// stored. Like a vote, it may make the event loop wait for the disk.
+    fn add_voters(&self, _members: &[Member]) -> Result<()> {
+        Ok(())
     }
     /// Reports that the leader, the members or their roles have changed.
     fn changed(&self);

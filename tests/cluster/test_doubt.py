@@ -100,7 +100,7 @@ def test_a_founder_that_has_lost_its_list_of_members_does_not_lead_alone(three):
 
 
 def lose_change(node, member, change):
-    """Damages the entry of that change, and sets cluster.yaml back, as if `node` had crashed before it rewrote that file."""
+    """Damages the entry of that change, and sets cluster.yaml back, as a crash of a release before 0.9 can leave it."""
     members = node.dir / "cluster.yaml"
     (record,) = (it for it in re.findall(r"- .*\n(?:  .*\n)+", members.read_text()) if f"{member.address}\n" in it)
     earlier, role = {"promotion": (record.replace("Role: 0", "Role: 2"), 1), "addition": ("", 2)}[change]
@@ -113,38 +113,25 @@ def lose_change(node, member, change):
     segment.write_bytes(content)
 
 
-def restart_without(cluster, *changes):
-    """Restarts all members but the one that was promoted last, without its `changes`. Returns them, and that one."""
+def lose_last_voter(cluster, change):
+    """Restarts all members but the one that was promoted last, without that change. Returns it, once the others wait for it."""
     kill(*cluster.nodes)
     log = b"".join(path.read_bytes() for path in sorted(cluster.nodes[0].dir.glob("open-*")))
     *others, last = sorted(cluster.nodes, key=lambda node: log.index(node.address.encode() + b"\0\1"))
     for node in others:
-        for change in changes:
-            lose_change(node, last, change)
+        lose_change(node, last, change)
         node.serve()
-    return others, last
-
-
-def lose_last_voter(cluster, change):
-    """Returns the member whose `change` the others have lost, once they wait for it."""
-    others, last = restart_without(cluster, change)
     for node in others:
         wait_until_it_waits_for(cluster, node, last)
+        wait_until(lambda node=node: re.search(rf"answers from .*{re.escape(last.address)}\b", node.log()), WAIT, node.log)
+        (note,) = (it for it in json.loads(run("doctor", "--json", node.dir).stdout)["problems"] if it["file"] == "in-doubt")
+        assert last.address in note["problem"]
     return last
 
 
 @pytest.mark.parametrize("change", ["promotion", "addition"])
 def test_two_damaged_members_wait_for_a_voter_that_their_lists_lack(three, change):
     lose_last_voter(three, change).serve()
-    assert_healed(three, 10)
-
-
-@pytest.mark.long
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="docs/reference/known-faults.md")
-def test_two_damaged_members_wait_for_a_voter_of_which_they_have_no_record(three):
-    others, last = restart_without(three, "promotion", "addition")
-    assert_no_leader(others)
-    last.serve()
     assert_healed(three, 10)
 
 

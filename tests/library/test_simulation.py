@@ -91,6 +91,7 @@ def test_a_seed_repeats_its_run(seed):
         ("applied_term", "wrong outcome"),
         ("unchanged", "stale answer|stale pages"),
         ("member_in_doubt", "committed entry"),
+        ("voters_first", "unrecorded voter"),
         ("waiting_entries", "stale pages"),
     ],
 )

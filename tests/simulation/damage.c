@@ -7,6 +7,7 @@
 #include "damage.h"
 
 #include "raft/configuration.h"
+#include "raft/log.h"
 #include "raft/membership.h"
 #include "raft/replication.h"
 
@@ -134,6 +135,11 @@ void damage_disk(struct node *node)
 	}
 }
 
+void store_first_members(struct node *node, const struct raft_configuration *members)
+{
+	configurationCopy(members, &directories[node->id].members);
+}
+
 /* A real node rewrites cluster.yaml soon after every change, but drops no voter before that is committed (maintenance.rs). */
 void store_members(struct node *node)
 {
@@ -142,6 +148,12 @@ void store_members(struct node *node)
 	if (directories[node->id].is_marked || raft->configuration.n == 0) {
 		return;
 	}
+	for (raft_index index = raft->last_stored + 1; index <= logLastIndex(raft->log); index++) {
+		const struct raft_entry *entry = logGet(raft->log, index);
+		if (entry == NULL || entry->type == RAFT_CHANGE) {
+			return; /* a snapshot or a change is on its way to the disk */
+		}
+	}
 	configurationCopy(&raft->configuration, &directories[node->id].members);
 	if (raft->configuration_uncommitted_index != 0 && !replicationInstallSnapshotBusy(raft) &&
 	    membershipFetchLastCommittedConfiguration(raft, &committed) == 0) {
@@ -149,6 +161,40 @@ void store_members(struct node *node)
 			configurationCopy(&committed, &directories[node->id].members);
 		}
 		configurationClose(&committed);
+	}
+}
+
+/* As EngineCallbacks::add_voters. */
+bool glue_owner_add_voters(const void *node, const void *bytes, size_t size)
+{
+	struct raft_configuration *members = &directories[here->id].members, stored = *members, newer;
+	configurationCopy(&stored, members);
+	configurationDecode(&(struct raft_buffer){ (void *)bytes, size }, &newer);
+	for (const struct raft_server *it = newer.servers; it < newer.servers + newer.n; it++) {
+		if (it->role == RAFT_VOTER || stored.n == 0) {
+			configurationRemove(members, it->id);
+			configurationAdd(members, it->id, it->address, it->role);
+		}
+	}
+	configurationClose(&newer);
+	return true;
+}
+
+void record_voters(const struct raft_configuration *members)
+{
+	struct raft_entry entry = { .type = RAFT_CHANGE };
+	configurationEncode(members, &entry.buf);
+	glue_record_voters(NULL, &entry, 1);
+	raft_free(entry.buf.base);
+}
+
+void check_recorded(const struct raft_configuration *members)
+{
+	for (const struct raft_server *it = members->servers; it < members->servers + members->n; it++) {
+		const struct raft_server *stored = configurationGet(&directories[here->id].members, it->id);
+		if (it->role == RAFT_VOTER && (stored == NULL || stored->role != RAFT_VOTER)) {
+			violation("unrecorded voter: only the log of node %" PRIu64 " says that node %" PRIu64 " votes", here->id, it->id);
+		}
 	}
 }
 
@@ -162,7 +208,7 @@ static void tell_members(struct node *node)
 	}
 }
 
-/* Sets cluster.yaml back to before the promotion of a third or later voter, as if the node had crashed before it stored that. */
+/* Sets cluster.yaml back to before the promotion of a third or later voter, as a crash of a release before 0.9 can leave it. */
 static void forget_promotion(struct node *node)
 {
 	struct raft_configuration *members = &directories[node->id].members, stored = *members;
@@ -331,6 +377,10 @@ void glue_doubt_log(uint64_t id, const char *address, const char *reason)
 		reach(raft->state == RAFT_FOLLOWER && raft->follower_state.current_leader.id != 0 ? DOUBT_CAUGHT_UP : DOUBT_HEARD_ALL);
 	}
 	aim_at(here);
+}
+
+void glue_doubt_log_peers(uint64_t id, const char *const *addresses, size_t count)
+{
 }
 
 bool glue_starts_read(const char *dir, void *bytes, size_t size)

@@ -9,8 +9,14 @@ void note_entry_written(struct node *node, raft_index index);
 /* The power failed in the middle of a write that nobody has acknowledged. */
 void note_torn_write(struct node *node);
 
+/* Writes cluster.yaml of a founding member. */
+void store_first_members(struct node *node, const struct raft_configuration *members);
 /* Writes cluster.yaml, just before the process ends. */
 void store_members(struct node *node);
+/* Adds the voters of the leader's snapshot to cluster.yaml. */
+void record_voters(const struct raft_configuration *members);
+/* Checks that cluster.yaml has the voters of a list that the node acknowledges. */
+void check_recorded(const struct raft_configuration *members);
 
 /* Drops what a start cannot verify, and stores the mark, as src/node/start/healing.rs does. */
 void examine_disk(struct node *node);

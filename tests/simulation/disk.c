@@ -48,6 +48,7 @@ void format_disk(struct node *node, const struct raft_configuration *members)
 		disk->entries[1] = (struct stored_entry){ .term = 1, .type = RAFT_CHANGE };
 		configurationEncode(members, &disk->entries[1].bytes);
 		note_entry_written(node, 1);
+		store_first_members(node, members);
 	}
 }
 
@@ -83,9 +84,14 @@ static void finish_jobs(void *last, uint64_t number)
 		if (job->kind == APPEND) {
 			trace(here, "has stored up to %" PRIu64, here->disk.last);
 			job->append->cb(job->append, 0);
+			raft_index change = raft_of(here)->configuration_uncommitted_index;
+			if (change > here->disk.last - job->n && change <= here->disk.last) {
+				check_recorded(&raft_of(here)->configuration);
+			}
 		} else if (job->kind == INSTALL) {
 			trace_milestone(here, "has installed a snapshot up to %" PRIu64, here->disk.last);
 			reach(SNAPSHOT_INSTALLED);
+			check_recorded(&job->snapshot->configuration);
 			job->put->cb(job->put, 0);
 		}
 		process->first_job = job->next;
@@ -114,7 +120,10 @@ static int submit(struct disk_job what)
 void lose_unsynced_writes(struct node *node)
 {
 	const struct disk_job *job = node->process->first_job;
-	store_members(node);
+	/* Half of the crashes come before the background thread has written cluster.yaml. */
+	if (node->disk.last % 2 == 0) {
+		store_members(node);
+	}
 	for (; job != NULL && chance(400); job = job->next) {
 		store(node, job, job->n);
 	}
@@ -143,6 +152,7 @@ void init_state_machine(struct sm *sm)
 static int append(struct raft_io *io, struct raft_io_append *req, const struct raft_entry entries[], unsigned n, raft_io_append_cb cb)
 {
 	check_appended(here, entries, n);
+	glue_record_voters(NULL, entries, n);
 	init_state_machine(&req->sm);
 	req->cb = cb;
 	return submit((struct disk_job){ .kind = APPEND, .append = req, .entries = entries, .n = n });
@@ -179,6 +189,7 @@ static int put_snapshot(struct raft_io *io,
 	req->cb = cb;
 	check_snapshot(snapshot);
 	if (trailing == 0) {
+		record_voters(&snapshot->configuration);
 		aim_at(here);
 		return submit((struct disk_job){ .kind = INSTALL, .put = req, .snapshot = snapshot });
 	}

@@ -130,6 +130,7 @@ static int append(struct raft_io *io, struct raft_io_append *req, const struct r
 		return RAFT_IOERR;
 	}
 	check_appended(here, entries, n);
+	glue_record_voters(NULL, entries, n);
 	return schedule();
 }
 
@@ -151,6 +152,9 @@ static int put_snapshot(struct raft_io *io,
 	struct log *log = &logs[here->id];
 	struct raft_buffer members;
 	check_snapshot(snapshot);
+	if (trailing == 0) {
+		record_voters(&snapshot->configuration);
+	}
 	aim_at(here);
 	req->cb = cb;
 	log->put = req;

@@ -89,7 +89,7 @@ def form(hosts, **keys):
 def wait_for_votes(hosts):
     def is_stored(host):
         with suppress(FileNotFoundError):
-            return (host.dir / "cluster.yaml").read_text().count("Role: 0") == len(hosts)
+            return (host.dir / "cluster.yaml").read_text().count("Role: 0") == len(hosts) and not (host.dir / "join").exists()
 
     wait_until(lambda: all(map(is_stored, hosts)) and hosts[0].voters() == len(hosts), 20)
 

@@ -457,6 +457,9 @@ with_rules! {
     fn glue_rules_doubt_question(rules, term: u64, leader: u64, own: &LogEnd, random: u64, question: &mut Question) {
         *question = rules.doubt.question(term, leader, *own, random);
     }
+    fn glue_rules_doubt_asks(rules, member: u64) -> bool {
+        rules.doubt.asks(member)
+    }
     fn glue_rules_doubt_lacks_answer(rules, of: u64) -> bool {
         rules.doubt.lacks_answer(of)
     }

@@ -81,9 +81,14 @@ struct Request {
     request: *mut std::ffi::c_void,
     entries: *const Entry,
     count: usize,
+    is_refused: bool,
 }
 
 impl Append for Request {
+    fn is_refused(&self) -> bool {
+        self.is_refused
+    }
+
     fn entries(&self) -> impl Iterator<Item = LogEntry<'_>> {
         // SAFETY: raft keeps the entries unchanged until the request has ended.
         let entries = unsafe { slice::from_raw_parts(self.entries, self.count) };

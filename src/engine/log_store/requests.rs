@@ -72,6 +72,7 @@ extern "C" fn glue_queue_append(
     request: *mut c_void,
     entries: *const Entry,
     count: usize,
+    is_refused: bool,
     reason: &mut Reason,
 ) -> Outcome {
     reported(reason, || {
@@ -80,6 +81,7 @@ extern "C" fn glue_queue_append(
             request,
             entries,
             count,
+            is_refused,
         })?)
     })
 }

@@ -1,7 +1,7 @@
 //! Handles the callbacks from dqlite's C code (the engine), and stores the state that they report.
 
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
@@ -19,6 +19,7 @@ use crate::node::config::Config;
 use crate::node::config::Goal;
 use crate::node::directory::cluster_identity::ClusterIdentity;
 use crate::node::directory::disk_probe::DiskProbe;
+use crate::node::directory::doubt::with_voters;
 use crate::node::directory::files::{self, Entry, Join};
 use crate::node::directory::inspect::last_index_of_locked;
 use crate::node::directory::tls_settings::{self, Unreached};
@@ -65,7 +66,12 @@ pub(crate) struct EngineCallbacks {
     other_clusters: Mutex<Vec<String>>,
     /// The number of times that the node has left its cluster to join another. A background task reads this count when it begins
     /// and when it ends. If the count has changed, the task discards its results, because they concern the old cluster.
+    ///
+    /// Every writer of cluster.yaml holds this lock. The event loop is one of them, so a holder must not wait for the engine.
     moves: Mutex<u64>,
+    /// The number of member lists that raft has begun to store. It changes only under the lock of `moves`.
+    lists: AtomicU64,
+    is_list_unsynced: AtomicBool,
     identity: ClusterIdentity,
     /// Where the log ended before a recovery added its own entries.
     recovered_at: Mutex<u64>,
@@ -140,6 +146,8 @@ impl EngineCallbacks {
             others: Mutex::new(Vec::new()),
             other_clusters: Mutex::default(),
             moves: Mutex::default(),
+            lists: AtomicU64::new(0),
+            is_list_unsynced: AtomicBool::new(false),
             address_check: AddressCheck::new(),
             newcomers: Newcomers::default(),
             withdrawals: Withdrawals::default(),
@@ -234,10 +242,13 @@ impl EngineCallbacks {
                     identity.sign_recovery(&self.me.address, tls);
                 }
                 self.identity.set(identity)?;
-                self.keep(std::slice::from_ref(&self.me), self.moves()).map(drop)
+                self.keep(std::slice::from_ref(&self.me), self.moves(), self.lists())
+                    .map(drop)
             }
             // The node has moved, and its former address must not count as another member.
-            Plan::Recover => self.keep(std::slice::from_ref(&self.me), self.moves()).map(drop),
+            Plan::Recover => self
+                .keep(std::slice::from_ref(&self.me), self.moves(), self.lists())
+                .map(drop),
             _ => Ok(()),
         }
     }
@@ -287,16 +298,35 @@ impl EngineCallbacks {
         *self.moves.lock()
     }
 
+    pub(crate) fn lists(&self) -> u64 {
+        self.lists.load(Ordering::Acquire)
+    }
+
     /// Stores the member list in memory and on disk. Stores nothing and returns false if the node has switched to another cluster
     /// since the list was fetched. To detect that, pass the value that `moves()` returned before the fetch.
-    pub(crate) fn keep(&self, members: &[Entry], moves: u64) -> Result<bool> {
+    ///
+    /// `lists` is what `lists()` returned before the fetch. If raft has got another list since then, the file keeps its voters.
+    pub(crate) fn keep(&self, members: &[Entry], moves: u64, lists: u64) -> Result<bool> {
         self.unless_moved(moves, || {
             self.learn(members);
-            if members.len() > 1 {
-                self.identity.note_other_members()?;
+            if lists == self.lists() {
+                return self.store_members(members);
             }
-            files::store_cluster(&self.dir, members)
+            self.store_members(&with_voters(members, &files::load_cluster(&self.dir)))
         })
+    }
+
+    fn store_members(&self, members: &[Entry]) -> Result<()> {
+        if members.len() > 1 {
+            self.identity.note_other_members()?;
+        }
+        // After a failure, the file may have its new content without being durable.
+        if self.is_list_unsynced.swap(true, Ordering::Relaxed) {
+            files::sync(&self.dir)?;
+        }
+        files::store_cluster(&self.dir, members)?;
+        self.is_list_unsynced.store(false, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Calls `store` and returns true, unless the node has switched to another cluster. `moves` is a value that `moves()`
@@ -573,6 +603,25 @@ impl engine::Owner for EngineCallbacks {
 
     fn database_version(&self, database: &str) -> Option<u64> {
         self.reads.replica().version(database).ok()
+    }
+
+    fn add_voters(&self, members: &[Entry]) -> Result<()> {
+        let _writing = self.moves.lock();
+        self.lists.fetch_add(1, Ordering::Release);
+        let stored = files::load_cluster(&self.dir);
+        let all = with_voters(if stored.is_empty() { members } else { &stored }, members);
+        if all == stored {
+            return match self.is_list_unsynced.load(Ordering::Relaxed) {
+                true => files::sync(&self.dir),
+                false => Ok(()),
+            };
+        }
+        // The directory may belong to another node by now.
+        self.check()?;
+        if self.is_dir_gone() {
+            return Err(dir_gone(&self.dir));
+        }
+        self.store_members(&all)
     }
 
     fn changed(&self) {

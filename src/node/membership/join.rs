@@ -62,10 +62,10 @@ pub(crate) fn attempt(node: &Instance, slot: &Arc<WakeSlot>) -> Result<()> {
     if let Some(identity) = client.identity()?.or(pinned.map(Identity::of)) {
         node.callbacks().identity().set(identity)?;
     }
+    let (moves, lists) = (node.callbacks().moves(), node.callbacks().lists());
     let members = client.cluster()?;
     let entries: Vec<_> = members.iter().map(entry).collect();
-    node.callbacks().learn(&entries);
-    files::store_cluster(node.dir(), &entries)?;
+    node.callbacks().keep(&entries, moves, lists)?;
     files::remove_join(node.dir())
 }
 

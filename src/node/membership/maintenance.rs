@@ -53,6 +53,7 @@ pub(crate) fn run(background: &Background, instance: &Weak<Instance>) {
         } else if background.joined() {
             // Once for all of it: each time the engine is asked wakes two threads.
             known.moves = node.callbacks().moves();
+            known.lists = node.callbacks().lists();
             if let Ok(status) = node.status()
                 && let Ok(false) = background.call(|slot| Ok(known.end_if_split(&node, &status, slot)))
             {
@@ -87,6 +88,10 @@ struct Maintenance {
     /// The value of `EngineCallbacks::moves` when the current check began. That counter grows whenever the node switches
     /// clusters. If it grows during the check, the result of the check is discarded.
     moves: u64,
+    /// The value of `EngineCallbacks::lists` when the current check began.
+    lists: u64,
+    /// `lists` of the last check that wrote cluster.yaml. Later lists may have added voters whose promotion raft has discarded.
+    lists_in_file: u64,
     /// The membership version (`Status::configuration`) at which `members` was read.
     configuration: Option<u64>,
     adjusted: Option<Instant>,
@@ -105,7 +110,7 @@ struct Maintenance {
     /// dqlite is told to give them the list from cluster.yaml instead.
     trusts_log: bool,
     /// After a voter is removed, cluster.yaml must not be updated until the removal is committed. This field is set when the node
-    /// sees such a removal. It holds the version of the member list and the node's last log index at that moment. The file is
+    /// sees such a removal. It holds `lists` and the node's last log index at that moment. The file is
     /// updated once the node has applied that index.
     dropped_at: Option<(u64, u64)>,
     split_detector: SplitDetector,
@@ -152,6 +157,7 @@ impl Maintenance {
     fn is_at_rest(&self, node: &Instance, status: &Status) -> bool {
         status.leader != 0
             && self.configuration == Some(status.configuration)
+            && self.lists_in_file == node.callbacks().lists()
             && self.split_detector.strangers(node, &self.members).is_empty()
             && !(status.leads && self.roles_may_change(node))
             && !node.background().waits_for_vote()
@@ -269,15 +275,26 @@ fn look_after(node: &Arc<Instance>, status: &Status, known: &mut Maintenance, sl
         known.leader = None;
         node.tell(&[])?;
     }
+    let asked = known.asked;
     let members = known.look(node, status, slot)?;
+    // Between its questions to the leader, a spare has only an old list.
+    let is_fresh = known.leader.is_none() || known.asked != asked;
     let changed = members != known.members;
     if !changed {
         known.configuration = Some(status.configuration);
-    } else if !members.is_empty() && !drops_voter_early(node, status, known, &members) {
+    }
+    let is_outdated = changed || (is_fresh && known.lists_in_file != known.lists);
+    if is_outdated && !members.is_empty() && !drops_voter_early(node, status, known, &members) {
         let entries: Vec<Entry> = members.iter().map(entry).collect();
-        if node.callbacks().keep(&entries, known.moves).unwrap_or(false) {
-            node.callbacks().newcomers().forget();
-            known.members = members;
+        if node
+            .callbacks()
+            .keep(&entries, known.moves, known.lists)
+            .unwrap_or(false)
+        {
+            if changed {
+                node.callbacks().newcomers().forget();
+            }
+            (known.members, known.lists_in_file) = (members, known.lists);
         }
     }
     node.background().take_vote_back(node, slot)?;
@@ -306,7 +323,7 @@ fn look_after(node: &Arc<Instance>, status: &Status, known: &mut Maintenance, sl
 }
 
 /// Returns true if cluster.yaml must not be updated yet. That is the case if a voter in the file is no longer a voter in
-/// `members`, and this change may be uncommitted.
+/// `members`, and this change may be uncommitted, or the voter's promotion may be on its way to the log.
 ///
 /// The file must keep that voter for now. If this node loses log entries, it reads the file to find the voters that can supply
 /// them.
@@ -317,11 +334,12 @@ fn drops_voter_early(node: &Instance, status: &Status, known: &mut Maintenance, 
     if known.leader.is_some() || !files::load_cluster(node.dir()).iter().any(is_dropped) {
         return false;
     }
-    let earlier = known.dropped_at.filter(|(list, _)| *list == status.configuration);
+    let earlier = known.dropped_at.filter(|(list, _)| *list == known.lists);
     let (_, index) = *known
         .dropped_at
-        .insert(earlier.unwrap_or((status.configuration, status.last_index)));
-    status.applied_index < index
+        .insert(earlier.unwrap_or((known.lists, status.last_index)));
+    // The log is shorter if raft has discarded entries.
+    status.applied_index < index.min(status.last_index)
 }
 
 fn adjust_roles(node: &Arc<Instance>, targets: Targets, slot: &Arc<WakeSlot>) -> Result<()> {

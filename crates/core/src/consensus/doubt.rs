@@ -176,7 +176,8 @@ impl Doubt {
     ///
     /// All members are peers if one of them may have got its vote in a lost entry, and may have the last copy of a write. Beside
     /// two voters, this member's loss suffices for that. More voters would have to lose the write twice, so it takes evidence
-    /// (`distrusts_roles`). Otherwise an absent spare would stop a cluster after a power loss.
+    /// (`distrusts_roles`). Otherwise an absent spare would stop a cluster after a power loss. cluster.yaml lacks such a vote only
+    /// if that file was lost or set back too, or if a release before 0.9 wrote it.
     ///
     /// `members` must combine the member lists from the log and from cluster.yaml, because the log may have lost membership
     /// changes.
@@ -246,6 +247,11 @@ impl Doubt {
     /// a report. A refusal with an ordinary term answers no question: members send one to make raft open a connection.
     pub fn deposes_leader(&self, term: u64, answered_term: u64, granted: bool) -> bool {
         !granted && is_question(answered_term, 0) && self.needs_new_term(term)
+    }
+
+    /// Returns true if `set_members` has chosen this member as a peer.
+    pub fn asks(&self, id: u64) -> bool {
+        record(&self.peers, id).is_some()
     }
 
     pub fn lacks_answer(&self, id: u64) -> bool {

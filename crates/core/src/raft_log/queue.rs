@@ -34,6 +34,11 @@ const MISPLACED: &str = "a log entry does not follow the one before it; start th
 /// The owner's request to append entries.
 pub trait Append {
     fn entries(&self) -> impl Iterator<Item = LogEntry<'_>>;
+
+    /// Returns true if the entries must not reach the disk. The request then ends like a failed write.
+    fn is_refused(&self) -> bool {
+        false
+    }
 }
 
 pub enum Step {
@@ -341,7 +346,8 @@ impl<A: Append> Queue<A> {
 
     fn must_refuse(&self) -> bool {
         let has_command = |it: &Waiting<A>| it.append.entries().any(|entry| entry.kind == COMMAND);
-        self.refuses_commands && self.write.is_none() && self.waiting.iter().any(has_command)
+        let is_refused = |it: &Waiting<A>| it.append.is_refused() || (self.refuses_commands && has_command(it));
+        self.write.is_none() && self.waiting.iter().any(is_refused)
     }
 
     fn lacks_segment(&self) -> bool {

@@ -64,7 +64,7 @@ pub fn has_log(snapshots: &[snapshots::Snapshot], log: &log::Log) -> bool {
 
 /// Parses a raft configuration: a version byte, the member count, then each member's id, address and role. [C
 /// src/raft/configuration.c]
-fn configuration(bytes: &[u8]) -> Option<Vec<Member>> {
+pub fn configuration(bytes: &[u8]) -> Option<Vec<Member>> {
     let (1, rest) = bytes.split_first()? else { return None };
     let count = word(rest, 0)?;
     let mut rest = rest.get(8..)?;
