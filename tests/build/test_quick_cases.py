@@ -73,6 +73,11 @@ def test_new_and_cheap_cases_run_and_the_cheapest_of_other_files():
     assert durations.costly([*times, "a::new", "b::new"], times) == {"a::computes", "a::waits", "b::first"}
 
 
+def test_a_function_keeps_its_cheapest_parameters_and_those_that_cost_next_to_nothing():
+    times = {"a::f[1]": Times(1, 0.12), "a::f[2]": Times(1, 0.1), "a::g[1]": Times(0, 0), "a::g[2]": Times(0, 0.01)}
+    assert durations.costly_variants([*times, "a::f[new]"], times) == {"a::f[1]"}
+
+
 def test_make_help_shows_ten_targets_and_leads_to_the_others():
     def shown(target):
         said = subprocess.check_output(["make", "-s", target], cwd=ROOT, text=True, env={"PATH": os.environ["PATH"]})

@@ -17,7 +17,9 @@ class Times(NamedTuple):
     processor: float
 
 
-QUICK = Times(wall=6.0, processor=0.25)
+QUICK = Times(wall=6.0, processor=0.15)
+# `make test` takes the cheapest parameters of a function, and others only up to these processor seconds.
+FURTHER_PARAMETERS = 0.03
 CI = Times(wall=15.0, processor=0.6)
 # A file without such a case still gives its cheapest one, unless that exceeds these times.
 CHEAPEST = Times(wall=30.0, processor=2.0)
@@ -43,6 +45,14 @@ def costly(names: Iterable[str], times: dict[str, Times], cheap: Times = QUICK) 
         chosen = [name for name in cases if is_within(name, cheap)] or [name for name in cases if is_within(name, CHEAPEST)][:1]
         found |= set(cases) - set(chosen)
     return found
+
+
+def costly_variants(names: Iterable[str], times: dict[str, Times]) -> set[str]:
+    """Returns the cases that `make test` leaves to CI, because it runs their function with cheaper parameters."""
+    functions: dict[str, list[str]] = {}
+    for name in sorted(filter(times.__contains__, names), key=lambda name: (times[name].processor, name)):
+        functions.setdefault(name.partition("[")[0], []).append(name)
+    return {name for _, *others in functions.values() for name in others if times[name].processor > FURTHER_PARAMETERS}
 
 
 def still_exists(name: str) -> bool:

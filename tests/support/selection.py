@@ -116,6 +116,7 @@ def choose_quick(config: pytest.Config, items: list[pytest.Item]) -> None:
 
     choose(config, items, "without", needs_more)
     costly = durations.costly((item.stash[NAME] for item in items), RECORDED)
+    costly |= durations.costly_variants({item.stash[NAME] for item in items} - costly, RECORDED)
     choose(config, items, "without", lambda item: item.stash[NAME] in costly and not item.get_closest_marker("smoke"))
 
 
