@@ -147,6 +147,8 @@ def test_hosts_of_0_4_get_whole_pages_after_a_downgrade(site):
 
     assert received() < PAGE
     member.kill()
+    member.start(STAYS, "--packed-log=no").ready()  # 0.4 refuses a packed log
+    member.kill()
     member.serve(None, STAYS, program=Path(EARLIER))
     assert received() > PAGE
     site.make_leader(member)
