@@ -40,7 +40,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("crates/random", &[]),
     ("crates/trust", &[]),
     ("program/run/files", &["rust", "c-library", "base", "folder"]),
-    ("program/run/folder", &["rust", "base", "protocol"]),
+    ("program/run/folder", &["rust", "base", "c-library", "protocol"]),
     ("tools/headers", &[]),
     ("program/run/instance", &["common"]),
     ("program/run/mount", &["rust", "c-library", "files", "folder", "view"]),

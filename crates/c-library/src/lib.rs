@@ -21,6 +21,9 @@ pub const RTLD_DEEPBIND: Option<c_int> = None;
 /// The kernel's mask of the access mode. musl's includes `O_PATH`, so such a descriptor would look like a writer.
 pub const O_ACCMODE: c_int = libc::O_WRONLY | libc::O_RDWR;
 
+/// Keeps statx from asking a file system's server. The crates libc and rustix have this flag only for glibc.
+pub const AT_STATX_DONT_SYNC: u32 = 0x4000;
+
 /// Converts `f_type` of `statfs`, which is unsigned in musl, to the type of constants such as `TMPFS_MAGIC`.
 pub fn file_system(f_type: impl Into<i128>) -> i64 {
     f_type.into() as i64

@@ -20,6 +20,8 @@ use crate::engine::store::failures::{self, is_unsupported};
 use crate::engine::store::files::is_foreign_meta;
 use crate::raft_log::{Access, Disk, File, Files, if_found};
 
+pub(super) const DONT_SYNC: AtFlags = AtFlags::from_bits_retain(dqlitepy_c_library::AT_STATX_DONT_SYNC);
+
 // SAFETY: vendor/glue/node/descriptors.h declares both so.
 unsafe extern "C" {
     fn glue_open_at(directory: c_int, name: *const c_char, flags: c_int) -> c_int;
@@ -457,7 +459,7 @@ impl File for OpenFile {
         // After a query of the file's times, newer kernels would update its inode with the next write.
         let wanted = StatxFlags::INO | StatxFlags::SIZE;
         // By name, because a file that was moved away, or that a copy by `cp -l` shares, still has a link.
-        let is_harmed = match statx(&directory.file, self.name.as_str(), AtFlags::STATX_DONT_SYNC, wanted) {
+        let is_harmed = match statx(&directory.file, self.name.as_str(), DONT_SYNC, wanted) {
             Ok(found) => found.stx_ino != *inode || found.stx_size < *size,
             Err(error) => error == Errno::NOENT,
         };

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::Mutex;
-use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
+use rustix::fs::{CWD, StatxFlags, statx};
 use rustix::io::Errno;
 
 use crate::fork::PerProcess;
@@ -66,7 +66,7 @@ impl RunningLog {
 
     /// Updates `LogStore::has_lost_files` before a write. Makes one system call while the directory's names stay the same.
     pub(super) fn notice_removals(&self) {
-        let examine = |path: &Path, wanted| statx(CWD, path, AtFlags::STATX_DONT_SYNC, wanted);
+        let examine = |path: &Path, wanted| statx(CWD, path, super::directory::DONT_SYNC, wanted);
         let changed = examine(&self.dir, StatxFlags::CTIME)
             .ok()
             .map(|it| (it.stx_ctime.tv_sec, it.stx_ctime.tv_nsec));

@@ -38,7 +38,8 @@ fn holder(path: &Path, access: u32) -> Result<Option<u32>> {
 
 /// Returns the device and the inode behind a link, without a request to a mount, which may be this process's own.
 fn identity(link: &Path) -> Option<(u64, u64)> {
-    match statx(CWD, link, AtFlags::STATX_DONT_SYNC, StatxFlags::INO) {
+    let flags = AtFlags::from_bits_retain(dqlitepy_c_library::AT_STATX_DONT_SYNC);
+    match statx(CWD, link, flags, StatxFlags::INO) {
         Err(rustix::io::Errno::NOSYS) => fs::metadata(link).ok().map(|it| (it.dev(), it.ino())),
         found => found
             .ok()
