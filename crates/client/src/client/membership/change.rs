@@ -129,7 +129,7 @@ pub(super) fn offer_lead(
     loop {
         match move_lead(connector, leader, heirs, deadline) {
             Err(error) if error.kind() == Kind::Internal && Instant::now() < last && has_heir() => {
-                connector.pause(PAUSE)?
+                connector.pause(PAUSE)?;
             }
             moved => return moved,
         }
