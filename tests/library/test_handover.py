@@ -58,3 +58,18 @@ def test_a_handover_waits_for_an_heir_that_has_just_started(tmp_path):
         heir.start()
         first.handover()
         assert [it.address for it in client.cluster() if it.role == libdqlitepy.VOTER] == [heir.address]
+
+
+def test_the_only_voter_does_not_demote_its_heir_during_a_handover(tmp_path):
+    """The heir has just started, so it is a surplus voter until a repeated transfer succeeds."""
+    addresses = [free_address(), free_address()]
+    with (
+        libdqlitepy.Node(addresses[0], tmp_path / "first", voters=1, network_latency_ms=35) as first,
+        libdqlitepy.Node(addresses[1], tmp_path / "heir", voters=1, cluster=addresses) as heir,
+        closing(libdqlitepy.Client(addresses)) as client,
+    ):
+        wait_until(lambda: sum(it.role != libdqlitepy.SPARE for it in client.cluster()) == 2, 20)
+        heir.stop()
+        heir.start()
+        first.handover()
+        assert [it.address for it in client.cluster() if it.role == libdqlitepy.VOTER] == [heir.address]

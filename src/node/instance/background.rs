@@ -240,6 +240,11 @@ impl Background {
         self.returns.try_lock().is_none_or(|returns| *returns)
     }
 
+    /// Returns true while the node gives its voter role away or reclaims it.
+    pub(crate) fn is_moving_vote(&self) -> bool {
+        self.returns.is_locked()
+    }
+
     /// Runs `work` with a `WakeSlot` that interrupts it when the node stops.
     pub(crate) fn call<T>(&self, work: impl FnOnce(&Arc<WakeSlot>) -> Result<T>) -> Result<T> {
         self.calls.call(work)

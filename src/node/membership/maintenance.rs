@@ -345,6 +345,10 @@ fn drops_voter_early(node: &Instance, status: &Status, known: &mut Maintenance, 
 fn adjust_roles(node: &Arc<Instance>, targets: Targets, slot: &Arc<WakeSlot>) -> Result<()> {
     let (me, connector) = (node.me(), node.connector(Metrics::new()).for_call(slot));
     let deadline = Instant::now() + limits::CLIENT_CALL.get();
-    while client::adjust_once(&connector, me.id, &me.address, targets, deadline)? && Instant::now() < deadline {}
+    // A handover promotes an heir, which would count as a surplus voter here.
+    while !node.background().is_moving_vote()
+        && client::adjust_once(&connector, me.id, &me.address, targets, deadline)?
+        && Instant::now() < deadline
+    {}
     Ok(())
 }
