@@ -178,7 +178,7 @@ impl Maintenance {
         } else if !self.lost_role && due {
             self.asked = Some(Instant::now());
             let is_spare = |member: &Member| member.id == node.me().id && member.role == Role::Spare;
-            self.lost_role = members_by_leader(&node.connector(Metrics::new()), slot)
+            self.lost_role = members_by_leader(&node.connector(Metrics::new()), status, slot)
                 .is_ok_and(|members| members.iter().any(is_spare));
             if self.lost_role {
                 self.asked = None;
@@ -208,7 +208,7 @@ impl Maintenance {
         if self.asked.is_none_or(|before| before.elapsed() >= ASK_EVERY) {
             self.asked = Some(Instant::now());
             let leader = self.leader.get_or_insert_with(|| node.connector(Metrics::new()));
-            let members = members_by_leader(leader, slot)?;
+            let members = members_by_leader(leader, status, slot)?;
             node.tell(&members.iter().map(entry).collect::<Vec<_>>())?;
             return Ok(members);
         }
@@ -253,10 +253,11 @@ impl Maintenance {
     }
 }
 
-fn members_by_leader(connector: &Connector, slot: &Arc<WakeSlot>) -> Result<Vec<Member>> {
-    let deadline = Instant::now() + ASK;
-    let (mut conn, _) = connector.for_call(slot).leader(deadline)?;
-    client::members(&mut conn, deadline)
+/// The list of a replaced leader could take a voter from cluster.yaml whose promotion is already in this node's log.
+fn members_by_leader(connector: &Connector, status: &Status, slot: &Arc<WakeSlot>) -> Result<Vec<Member>> {
+    connector
+        .for_call(slot)
+        .members_since(status.last_term, Instant::now() + ASK)
 }
 
 /// Runs one round of maintenance: writes the current members to cluster.yaml, and assigns roles if this node is the leader. Both

@@ -13,7 +13,7 @@ use crate::client::{Connector, Member};
 pub(super) use crate::fake_replies::{failure, message, number, text};
 use crate::net::Address;
 pub(super) use crate::testing::soon;
-use crate::wire::{Header, Request, Role};
+use crate::wire::{Header, Profile, Request, Role};
 
 pub(super) struct Fake {
     pub(super) addresses: Vec<String>,
@@ -26,6 +26,8 @@ pub(super) struct World {
     pub(super) members: Vec<Member>,
     /// The leader's id, or 0 for none.
     pub(super) leader: u64,
+    /// The term that all nodes report. With None they have neither a status nor a cluster id, as under go-dqlite.
+    pub(super) term: Option<u64>,
     pub(super) faults: HashMap<u64, Fault>,
     /// The outdated member list that a node reports instead of `members`, by node id.
     pub(super) outdated: HashMap<u64, Vec<Member>>,
@@ -232,6 +234,14 @@ impl World {
                 message(1, |out| {
                     number(id, out);
                     text(&address, out);
+                    if self.term.is_some() {
+                        let identity = "0123456789abcdef".repeat(2);
+                        Profile {
+                            identity,
+                            ..Profile::default()
+                        }
+                        .encode(out);
+                    }
                 })
             }
             Request::Cluster { .. } => message(3, |out| match fault {
@@ -253,6 +263,13 @@ impl World {
                 self.weights.insert(me, weight);
                 empty()
             }
+            Request::Status if self.term.is_some() => message(200, |out| {
+                for field in [me, self.leader, self.term.unwrap_or(0), 0, 0] {
+                    number(field, out);
+                }
+                text("0.9.0", out);
+                number(0, out);
+            }),
             Request::Status if fault == Some(Fault::Old) => {
                 failure(1005, "unknown request 20: unrecognized request type")
             }

@@ -76,7 +76,9 @@ impl LogStore {
             Job::Discard(spares) => spares
                 .drain(..)
                 .try_for_each(|spare| self.disk.remove(&names::open(spare.counter))),
-            Job::Refuse => Err(io::Error::other("files of the log are lost")),
+            Job::Refuse => Err(io::Error::other(
+                "files of the log are lost, or cluster.yaml cannot be written",
+            )),
             Job::Finish(segment) => {
                 let segment = segment.take().ok_or(ErrorKind::InvalidInput)?;
                 self.finish(&segment).map(|()| self.note_finished(segment.counter))

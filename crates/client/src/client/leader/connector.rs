@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use crate::client::connection::cluster_id::ClusterId;
 use crate::client::connection::interrupt::{Wake, WakeSlot, interrupted};
-use crate::client::connection::queries::{members, term};
+use crate::client::connection::queries::{Member, members, term};
 use crate::client::connection::successor::{FindSuccessor, SilentLeader};
 use crate::client::connection::{Broken, Conn, before_fallback};
 use crate::client::leader::cluster_choice::{ClusterChoice, parse_list};
@@ -203,6 +203,15 @@ impl Connector {
     /// Returns a connection to the leader, and the leader's address.
     pub fn leader(&self, deadline: Instant) -> Result<(Conn, String)> {
         self.leader_for(&self.dialer.call, deadline)
+    }
+
+    /// Returns the leader's member list. Fails for a leader of a term before `term`, whose list may lack committed changes.
+    pub fn members_since(&self, term: u64, deadline: Instant) -> Result<Vec<Member>> {
+        let (mut conn, address) = self.leader(deadline)?;
+        if term > 0 && !may_lead_after(&mut conn, term - 1, deadline)? {
+            return Err(Error::new(Kind::NoLeader, "this leader has been replaced").at(&address));
+        }
+        members(&mut conn, deadline)
     }
 
     /// Like `leader`, but uses `waiting` to interrupt the search, instead of the connector's own interrupt handle.

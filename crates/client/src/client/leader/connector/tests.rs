@@ -472,3 +472,13 @@ fn a_node_of_this_process_that_stops_ends_the_search() {
     assert_eq!(error.kind(), Kind::Shutdown, "{error}");
     assert!(began.elapsed() < Duration::from_secs(10));
 }
+
+#[test]
+fn a_replaced_leader_gives_no_member_list() {
+    let fake = Fake::new("VVP");
+    let since = |term| connector(&fake.addresses).members_since(term, soon());
+    assert_eq!(since(5).unwrap().len(), 3, "go-dqlite reports no term");
+    fake.world().term = Some(4);
+    assert_eq!(since(4).unwrap().len(), 3);
+    assert_eq!(since(5).unwrap_err().kind(), Kind::NoLeader);
+}
