@@ -6,7 +6,7 @@ CARGO := scripts/cargo
 .PHONY: all lib static header docs demo check test test-long asan cluster-test simulate storm soak power-loss peer-test setup fmt clean distclean help
 .PHONY: bench bench-peer bench-micro bench-instructions bench-growth bench-reads bench-extension bench-tls bench-failover bench-network bench-counts hot-functions
 .PHONY: bench-workloads bench-databases bench-http bench-python python-module bench-wagtail cures leave-one-out fuzz-short fuzz kill9 valgrind tsan
-.PHONY: shell wheel manylinux crate dist python-test install uninstall deb arm64 check-install upgrade lint demo-run test-full help-all
+.PHONY: shell wheel manylinux musl crate dist python-test install uninstall deb arm64 check-install upgrade lint demo-run test-full help-all
 
 all: lib ## the shared library (default)
 
@@ -51,6 +51,10 @@ deb: ## Debian packages in build/dist
 arm64: ## cross-build the library and the wheel for ARM64 (needs micromamba)
 	@scripts/setup packaging
 	packaging/arm64
+
+musl: ## build/musl: cross-build the libraries, the program and the wheel for Alpine (needs rustup's target, or micromamba)
+	@scripts/setup packaging
+	packaging/musl
 
 check-install: setup ## try every way of installing the library, in minimal systems (root only, two hours)
 	packaging/check
@@ -211,7 +215,7 @@ fmt: ## format the Rust sources
 	$(CARGO) fmt --all
 
 clean: ## remove what was built
-	rm -rf target build/static build/asan build/tsan build/leave-one-out build/upgrade build/dist build/docs build/check build/fuzz build/kill9 build/released build/logs build/libdqlitepy.a
+	rm -rf target build/static build/asan build/tsan build/leave-one-out build/upgrade build/dist build/musl build/docs build/check build/fuzz build/kill9 build/released build/logs build/libdqlitepy.a
 
 distclean: clean ## also what was downloaded
 	rm -rf build vendor/dqlite vendor/sqlite vendor/.fetch

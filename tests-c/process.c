@@ -733,7 +733,7 @@ static void connects_without_descriptors(void)
 	double start = now();
 	CHECK_RC(dqlitepy_session_open(node, "test.db", &session), DQLITEPY_NOLEADER);
 	CHECK_BEFORE_TIMER(start, NODE_TIMEOUT);
-	CHECK_ERROR_HAS("Too many open files");
+	CHECK_ERROR_HAS(strerror(EMFILE));
 	CHECK(setrlimit(RLIMIT_NOFILE, &many) == 0);
 	CHECK_OK(dqlitepy_session_open(node, "test.db", &session));
 	CHECK_OK(dqlitepy_session_exec(session, "SELECT 1", -1, NULL, NULL));
@@ -785,7 +785,7 @@ static void runs_without_descriptors(void)
 	CHECK_RC(dqlitepy_queue_open(0, &out), DQLITEPY_INTERNAL);
 	CHECK_ERROR_HAS("descriptor");
 	CHECK(dqlitepy_session_dump(session, path_in_test_dir("dump"), NULL, NULL) != DQLITEPY_OK);
-	CHECK_ERROR_HAS("Too many open files");
+	CHECK_ERROR_HAS(strerror(EMFILE));
 	CHECK_OK(dqlitepy_client_create(address, &out));
 	CHECK_OK(dqlitepy_client_set_timeout(out, 500));
 	CHECK_RC(dqlitepy_client_leader(out, &text), DQLITEPY_NOLEADER);

@@ -282,6 +282,9 @@ static void an_entry_is_sent_before_it_is_written(void)
 /* Each write takes a page for the log and one for the WAL, on each member. */
 static void memory_grows_in_large_steps(void)
 {
+#ifndef __GLIBC__
+	check_skip("musl has no heap whose pages could be prepared");
+#endif
 	begin();
 	insert_many(2 * WRITES);
 	CHECK(prefaults >= acknowledged * NODES * 4096);

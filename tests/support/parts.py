@@ -126,6 +126,7 @@ PARTS = {
     "fuzzers": Part("each fuzz target for a minute"),
     "sanitizers": Part("the address and the thread sanitizer, and SQLite's assertions", reads="tests/library/test_attempts.py"),
     "platforms": Part("the oldest Rust and glibc, and the oldest and newest Python", reads="bindings/|tests/library/"),
+    "musl": Part("the build for musl: C tests, the Python package, and clusters with glibc", reads="bindings/"),
     "newcomer": Part("the README's commands in a new minimal Debian", reads=r".*\.py$|docs/|README.md", clones=True),
 }
 
