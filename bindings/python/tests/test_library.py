@@ -45,6 +45,7 @@ def test_the_order(package, tmp_path):
 
 def test_a_library_that_cannot_be_loaded_is_named(package):
     message = loaded(package, DQLITEPY_LIBRARY="/nowhere/libdqlitepy.so")[-1]
+    message = message.replace("Error loading shared library ", "")  # musl's words
     assert message.startswith("ImportError: DQLITEPY_LIBRARY names a file that cannot be loaded: /nowhere/libdqlitepy.so")
     (package / "libdqlitepy.so").write_text("no library")
     assert "Install the wheel for this system" in loaded(package)[-1]

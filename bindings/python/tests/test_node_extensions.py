@@ -109,7 +109,7 @@ def test_what_cannot_be_loaded_says_why(sample, address, tmp_path, monkeypatch):
     for extension, why in (
         (sample.name, "must be absolute"),
         (tmp_path, "no such file"),
-        (__file__, "ELF"),
+        (__file__, "ELF|Exec format error"),
         ((sample, "absent"), "no function absent"),
         ((sample, "writing_init"), "readonly database"),
     ):
