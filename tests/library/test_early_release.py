@@ -182,6 +182,18 @@ def test_no_lock_is_early_behind_a_changed_schema(scene, db):
     begun.result()
 
 
+@pytest.mark.parametrize("base", [insert("zeroblob(400000)"), "DELETE FROM t"], ids=["many_pages", "shrunken"])
+def test_no_lock_is_early_behind_many_pages_or_a_shrunken_database(scene, db, base):
+    scene.plain.executescript(f"PRAGMA auto_vacuum = FULL; VACUUM; {insert('zeroblob(20000)')}")
+    # A small base shows that nothing else keeps this session from an early lock.
+    with scene.pending():
+        db.execute("BEGIN IMMEDIATE")
+    db.execute("ROLLBACK")
+    with scene.pending(base):
+        begun = scene.waiting(db.execute, "BEGIN IMMEDIATE")
+    begun.result()
+
+
 def test_a_large_commit_waits_for_its_turn(scene, db):
     with scene.pending():
         db.execute("BEGIN IMMEDIATE")
