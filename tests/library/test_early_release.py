@@ -211,6 +211,16 @@ def test_a_second_session_sees_the_base(scene, db):
     assert read.result() == [1]
 
 
+@pytest.mark.parametrize("copy", ["CREATE TEMP TABLE b AS SELECT x FROM t", "INSERT INTO a SELECT x FROM t"])
+def test_a_copy_into_a_temporary_table_has_the_base(scene, db, copy):
+    scene.plain.execute("CREATE TEMP TABLE a(x)")
+    with scene.pending():
+        db.execute("BEGIN IMMEDIATE")
+        copied = scene.waiting(scene.plain.execute, copy)
+    copied.result()
+    assert scene.plain.execute(f"SELECT x FROM {'b' if 'CREATE' in copy else 'a'}").fetchall() == [(1,)]
+
+
 def test_a_second_session_on_a_follower_sees_the_base(tmp_path):
     with with_held_disks(tmp_path, ["memory"]) as cluster, ExitStack() as stack:
         address = support.free_address()
