@@ -180,6 +180,12 @@ fn update_stored_columns(session: &mut Session, table: &str, deadline: Instant) 
         "SELECT DISTINCT t.name FROM sqlite_schema AS t, pragma_foreign_key_list(t.name) AS k, pragma_table_xinfo({text}) AS c
          WHERE k.[table] = {text} COLLATE NOCASE AND k.[to] = c.name COLLATE NOCASE AND c.hidden"
     ))?;
+    // A trigger that names a generated column may have copied it, as into a full-text index, which would keep the outdated value.
+    dependents.extend(ask(format!(
+        "SELECT DISTINCT t.name FROM sqlite_schema AS t, pragma_table_xinfo({text}) AS c
+         WHERE t.type = 'trigger' AND t.tbl_name = {text} COLLATE NOCASE AND c.hidden
+         AND lower(t.sql) GLOB '*[^a-z0-9_]' || lower(c.name) || '[^a-z0-9_]*'"
+    ))?);
     // A trigger with invalid UTF-8 could not be created again as it was.
     let triggers = ask(format!("SELECT sql {}", triggers_of(table)))?;
     dependents.extend(

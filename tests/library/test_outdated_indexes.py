@@ -113,6 +113,29 @@ def test_a_stored_column_beside_a_trigger_is_updated(stored, address):
         assert connection.execute(state).fetchall() == [(0, 0)]
 
 
+def test_a_stored_column_that_triggers_copy_stays_equal_to_its_copy(tmp_path, address):
+    file = tmp_path / "old.db"
+    with closing(sqlite3.connect(file)) as old:
+        old.create_function("round", 1, lambda _: 1.0, deterministic=True)
+        old.executescript("""
+            CREATE TABLE doc (a, s AS ('v' || CAST(round(a) AS INT)) STORED UNIQUE);
+            CREATE VIRTUAL TABLE words USING fts5 (s, content = doc);
+            CREATE TRIGGER copies AFTER UPDATE ON doc BEGIN
+                INSERT INTO words (words, rowid, s) VALUES ('delete', old.rowid, old.s);
+                INSERT INTO words (rowid, s) VALUES (new.rowid, new.s);
+            END;
+            INSERT INTO doc VALUES (0.4); INSERT INTO words (words) VALUES ('rebuild');
+        """)
+    content = file.read_bytes()
+    file.write_bytes(content[:96] + (3_054_001).to_bytes(4, "big") + content[100:])
+    with db.Node(address, tmp_path / "new") as node, closing(db.connect(node, "app.db", autocommit=True)) as connection:
+        connection.restore(file)
+        for word in "v1", "v0":
+            assert connection.execute("SELECT s FROM words WHERE words MATCH ?", [word]).fetchall() == [(word,)]
+            connection.execute("UPDATE doc SET a = a")  # as the log advises
+        assert is_intact(connection, "doc")
+
+
 def test_each_start_reports_what_needs_an_operator(stored, tmp_path):
     def noted():
         return (stored / "like-indexes").read_text().splitlines() if (stored / "like-indexes").exists() else []
