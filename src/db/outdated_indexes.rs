@@ -91,16 +91,15 @@ impl OutdatedIndexes {
     /// Records that only go-dqlite has used the directory, if that is so. Call it before a start adds its own files.
     pub(crate) fn note_origin(dir: &Path) {
         let has = |name: &str| dir.join(name).try_exists().ok();
-        if ["info.yaml", "metadata1"].map(has) == [Some(true); 2]
-            && OWN_FILES.iter().all(|name| has(name) == Some(false))
-        {
+        // A program that creates its nodes without go-dqlite's package `app` has no info.yaml.
+        if has("metadata1") == Some(true) && OWN_FILES.iter().all(|name| has(name) == Some(false)) {
             Note(dir.join(NOTE)).add_durably(FROM_GO_DQLITE);
         }
     }
 
     /// Checks all databases in the background if the directory or the cluster comes from an earlier release. Remote clients need this.
     pub(crate) fn check_all(self: &Arc<Self>, is_new_directory: bool, has_peers: bool) {
-        if is_new_directory {
+        if is_new_directory && !self.note.has(FROM_GO_DQLITE) {
             self.note.add(ALL);
             if has_peers {
                 self.postpone(JOINED);

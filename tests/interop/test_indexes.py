@@ -2,6 +2,7 @@
 
 import random
 from contextlib import closing
+from unittest import mock
 
 import libdqlitepy as db
 import pytest
@@ -44,6 +45,15 @@ def alone(place, first):
     return switch(place, first)
 
 
+def without_yaml_files(place, first):
+    """Only go-dqlite's package `app` writes them."""
+    first.kill()
+    with mock.patch.object(place, "known_id", return_value=place.known_id(first.address)):
+        for name in "info.yaml", "cluster.yaml":
+            (place.path / first.address / name).unlink()
+        return place.start("ours", first.address)
+
+
 def with_a_restart_while_mixed(place, first):
     second = place.start("theirs")
     ours = switch(place, switch(place, first))
@@ -64,7 +74,7 @@ def by_new_members(place, first):
     return ours
 
 
-@pytest.mark.parametrize("move", [alone, with_a_restart_while_mixed, by_new_members])
+@pytest.mark.parametrize("move", [alone, without_yaml_files, with_a_restart_while_mixed, by_new_members])
 def test_they_are_rebuilt_after_the_move(place, move):
     chance = random.Random(chosen_seed(1))
     rows = [(chance.random(), chance.random()) for _ in range(49)] + [(0.49999999999999994, 0.0)]
