@@ -304,6 +304,14 @@ def test_an_earlier_release_may_have_left_no_manifest(trial_of):
     assert not trial.check_lone()
 
 
+def test_a_lone_node_of_an_earlier_release_warns_without_manifest_and_log(trial_of):
+    trial = trial_of("memory")
+    trial.damage({name: "missing" for name in trial.names if re.match("manifest|0|open-|snapshot", name)})
+    as_before_0_9(trial.dir)
+    with trial.serving():
+        assert "manifest is missing" in trial.log()
+
+
 def test_a_member_of_an_earlier_release_without_a_manifest_waits(trial_of):
     trial = trial_of("packed", 3)
     trial.damage({"manifest": "missing", trial.last_segment: "missing"})

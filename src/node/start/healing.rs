@@ -64,7 +64,7 @@ pub(crate) fn before_start(config: &Config) -> Result<Vec<String>> {
         warnings.push(Aside::new(dir).warn(what, waits));
     }
     if let Some(note) = inspect::omitted_manifest(dir)
-        && files::has_raft_log(dir)?
+        && files::has_raft_state(dir)?
     {
         let what = format!("{} {}", note.file, note.what);
         let outcome = if suspend_voting(dir, &what, false)? {
