@@ -60,6 +60,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
         "node",
         &[
             "monitoring",
+            "consensus",
             "db",
             "client",
             "listener",
