@@ -119,11 +119,20 @@ impl OutdatedIndexes {
 
     /// Runs `check` on another thread, for a caller that must not wait for a leader.
     pub(crate) fn check_soon(self: &Arc<Self>, database: &str, deadline: Instant) {
-        if !self.opened.lock().contains(database) {
-            let (checks, database) = (Arc::clone(self), database.to_owned());
-            // Without a thread the next session checks them.
-            let _ = sys::spawn("dqlite-indexes", move || checks.check(&database, deadline));
+        if self.opened.lock().contains(database) {
+            return;
         }
+        // An index of go-dqlite can miss every row, so the caller's first queries would be wrong without this wait.
+        if self.is_moving_from_go_dqlite() {
+            return self.check(database, deadline.min(Instant::now() + SHORT));
+        }
+        let (checks, database) = (Arc::clone(self), database.to_owned());
+        // Without a thread the next session checks them.
+        let _ = sys::spawn("dqlite-indexes", move || checks.check(&database, deadline));
+    }
+
+    fn is_moving_from_go_dqlite(&self) -> bool {
+        self.note.has(FROM_GO_DQLITE) && !self.note.has(ALL)
     }
 
     /// Checks a newly opened database. The background thread takes over if that takes long or must wait for other members.
@@ -232,7 +241,7 @@ impl OutdatedIndexes {
         if self.session(database)?.texts(INDEXES, deadline)?.is_empty() || self.note.has(database) {
             return Ok(false);
         }
-        if self.note.has(FROM_GO_DQLITE) && !self.note.has(ALL) {
+        if self.is_moving_from_go_dqlite() {
             return Ok(true);
         }
         let version = self.last_writer(database, deadline.min(Instant::now() + SHORT))?;

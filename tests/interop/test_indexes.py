@@ -6,6 +6,7 @@ from unittest import mock
 
 import libdqlitepy as db
 import pytest
+from support import run_python
 from support.seeds import chosen_seed
 from support.waiting import wait_until
 
@@ -25,6 +26,10 @@ SCHEMA = [
     ),
 ]
 TRIGGERS = "SELECT sql FROM sqlite_schema WHERE type = 'trigger' ORDER BY tbl_name, rowid"
+FIRST_QUERY = """
+import sys, libdqlitepy
+print(libdqlitepy.open("demo", dir=sys.argv[1], address=sys.argv[2]).execute("PRAGMA integrity_check(1)").fetchall())
+"""
 
 
 def connect(place):
@@ -96,3 +101,15 @@ def test_they_are_rebuilt_after_the_move(place, move):
                     connection.execute(f"INSERT INTO {table} VALUES (?, ?)", row)
         assert connection.execute(TRIGGERS).fetchall() == triggers
         assert connection.execute("SELECT count(*), (SELECT count(*) FROM fired) FROM clash").fetchall() == [(2, 0)]
+
+
+def test_open_waits_for_the_rebuild(place):
+    first = place.start("theirs")
+    with connect(place) as connection:
+        connection.execute(SCHEMA[0])
+        for number in range(16):
+            connection.execute(f"CREATE INDEX i{number} ON t ({KEY} || {number})")
+        connection.execute("INSERT INTO t VALUES (0.49999999999999994, 0)")
+    first.kill()
+    code, out, errors = run_python(FIRST_QUERY, place.path / first.address, first.address)
+    assert (code, out) == (0, "[('ok',)]\n"), errors
