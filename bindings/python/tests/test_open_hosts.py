@@ -176,6 +176,22 @@ def test_the_advice_makes_one_cluster_of_three_lone_nodes(make_hosts, tmp_path, 
     assert [host.rows() for host in hosts] == [[kept, 7]] * 3
 
 
+def test_the_origin_of_a_clone_that_continues_joins_with_another_id(make_hosts):
+    """The clone has kept the id that an empty node derives from the origin's address."""
+    clone, origin = hosts = make_hosts(2)
+    run_alone([origin], [True])
+    shutil.copytree(origin.dir, clone.dir)
+    shutil.rmtree(origin.dir)
+    clone.start(hosts)
+    with suppress(Raised):
+        origin.start(hosts, timeout=1)
+    origin.wait_for_log("is a member already")
+    stop(origin)
+    origin.empty()
+    origin.start(hosts, node_id=2)
+    assert origin.rows() == [0]
+
+
 def prepare(hosts, kinds):
     """Gives each host a directory of its kind, and returns its rows. "unused" has run alone, but has no data."""
     image, rows = Host(hosts[0].dir.with_name("image"), hosts[0].stack), {}
