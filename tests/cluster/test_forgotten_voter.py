@@ -122,6 +122,26 @@ def test_a_member_stores_no_promotion_that_it_cannot_record(tmp_path, faulty, wh
         cluster.settle()
 
 
+@pytest.mark.parametrize("count", [2, 3], ids=["lone leader", "follower"])
+def test_a_member_with_a_full_disk_records_a_promotion(tmp_path, count):
+    with Cluster(tmp_path, count, node=Server) as cluster:
+        *earlier, last = cluster.nodes
+        full = earlier[-1]
+        full.dir.mkdir(exist_ok=True)
+        subprocess.run(["mount", "-t", "tmpfs", "-o", "size=48m", "dqlitepy-test", full.dir], check=True)
+        for node in earlier:
+            node.serve()
+            node.wait_for_log(" serves ")
+        sql(earlier, "CREATE TABLE t(a)")
+        wait_until(lambda: voters(full) == len(earlier) and len(list(full.dir.glob("open-*"))) >= 3, WAIT, full.log)
+        with pytest.raises(OSError, match="No space left"):
+            (full.dir / "filler").write_bytes(bytes(48 << 20))
+        last.serve()
+        wait_until(lambda: voters(full) == count and all_vote(cluster), WAIT, full.log)
+        insert(cluster.nodes, [0])
+        cluster.settle()
+
+
 @pytest.mark.long
 def test_a_member_installs_no_snapshot_whose_voters_it_cannot_record(tmp_path, faulty):
     with all_but_one(tmp_path, 5, "--snapshot-params", "8,8,static") as cluster:

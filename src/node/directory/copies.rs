@@ -41,6 +41,17 @@ pub(super) fn remove(dir: &Path, name: &str) -> io::Result<()> {
     }
 }
 
+/// Renames the copy of the file `name` to `draft`, and opens it for writing. Its block stays allocated, whereas another program
+/// could take one that is freed.
+pub(super) fn reuse(dir: &Path, name: &str, draft: &Path) -> io::Result<fs::File> {
+    let file = OpenOptions::new()
+        .write(true)
+        .custom_flags(libc::O_NOFOLLOW)
+        .open(path(dir, name))?;
+    fs::rename(path(dir, name), draft)?;
+    Ok(file)
+}
+
 /// Writes a checksummed copy of the file `name`. Errors are only reported, because the original is still usable without a copy. It just
 /// cannot be verified.
 pub(super) fn write(dir: &Path, name: &str) {

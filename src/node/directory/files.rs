@@ -409,7 +409,11 @@ fn is_full(dir: &Path) -> bool {
     const NEEDED: usize = 64 << 10;
     let file = unnamed_file::create(dir);
     let written = file.and_then(|mut file| file.write_all(&[0; NEEDED]).and_then(|()| file.sync_data()));
-    written.is_err_and(|error| matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded))
+    written.as_ref().is_err_and(is_lack_of_room)
+}
+
+fn is_lack_of_room(error: &std::io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
 }
 
 /// Returns a directory's (device number, inode number). Returns (0, 0) if the directory is missing or was emptied, and None on any
@@ -532,9 +536,20 @@ fn put(dir: &Path, name: &str, text: &str) -> Result<()> {
             .truncate(true)
             .mode(0o600)
             .open(&temporary)?;
-        file.write_all(text.as_bytes())?;
+        let mut written = file.write_all(text.as_bytes());
         // While a file is restored from its copy, that copy is the only one.
-        if copies::read(dir, name).as_deref() != Some(text) {
+        let is_copy_outdated = copies::read(dir, name).as_deref() != Some(text);
+        // A member with a full disk must still record a new voter, or it could store no further entry.
+        if is_copy_outdated
+            && written.as_ref().is_err_and(is_lack_of_room)
+            && let Ok(reused) = copies::reuse(dir, name, &temporary)
+        {
+            file = reused;
+            written = file.write_all(text.as_bytes());
+            file.set_len(text.len() as u64)?;
+        }
+        written?;
+        if is_copy_outdated {
             copies::remove(dir, name)?;
         }
         file.sync_all()?;
