@@ -250,7 +250,7 @@ fn left_data((address, note): &Host<'_>) -> Option<Finding> {
     note.backup.as_ref()?.has_left_data.then(|| Finding {
         is_fault: false,
         text: format!("the backup store of {address} has writes of an earlier cluster that this one may lack"),
-        remedy: "run `dqlitepy status --check --backup STORE`, which says how to restore them".to_owned(),
+        remedy: "repeat this check with `--backup STORE`, which says how to restore them".to_owned(),
     })
 }
 

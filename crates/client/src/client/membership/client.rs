@@ -426,7 +426,13 @@ fn find_same<'a>(members: &'a [Member], id: u64, address: &str) -> Result<Option
         .iter()
         .find(|member| member.id == id || member.address == address)
     {
-        Some(other) if other.id != id || other.address != address => Err(Error::invalid(format!(
+        // A moved or cloned directory keeps the id of its first address, and may hold the only data.
+        Some(other) if other.address != address => Err(Error::invalid(format!(
+            "cannot add node {id} at {address}: node {id} at {} is a member already; give the new node another id, or remove that \
+             member first if it is gone for good",
+            other.address
+        ))),
+        Some(other) if other.id != id => Err(Error::invalid(format!(
             "cannot add node {id} at {address}: node {} at {} is a member already; remove it first",
             other.id, other.address
         ))),

@@ -80,8 +80,8 @@ impl Stored {
     pub(super) fn next_step(&self) -> String {
         match self {
             Self::Unknown => {
-                "If there is a backup, run `dqlitepy status --check --backup STORE` and look for the newest writes in the data, \
-                 before users write.\n"
+                "If there is a backup, run `dqlitepy status --check --backup STORE CLUSTER` and look for the newest writes in the \
+                 data, before users write.\n"
                     .to_owned()
             }
             Self::Empty => String::new(),
