@@ -124,8 +124,8 @@ pub struct Owners {
     /// Oldest first.
     records: Vec<Record>,
     descents: Vec<Descent>,
-    /// Those of `descents` that a restore has recorded, with its digest. The others come from an operator or from a recovery,
-    /// whose log may have diverged. They end the warnings, but allow no deletion.
+    /// Those of `descents` that a restore has recorded, with its digest. The others come from an operator, from a restore into
+    /// an owner, or from a recovery, whose log may have diverged. They end the warnings, but allow no deletion.
     proven: Vec<Descent>,
     /// The clusters of which the operator wants no warning. A record of descent would also change what a restore reads.
     dismissed: Vec<ClusterId>,

@@ -107,8 +107,12 @@ impl Plan {
             source: self.source,
             is_rewound: self.digest.is_none(),
         };
-        let present = || digest::of_store(store, &Owners::load(store)?.lineage(self.source)).map(|it| it.hash);
-        let digest = self.digest.clone().map_or_else(present, Ok);
+        let digest = Owners::load(store).and_then(|owners| match &self.digest {
+            // An owner's histories from before the restore would replace the source's, and it may be lost before it stores more.
+            _ if owners.all().contains(&descent.cluster) => Ok(String::new()),
+            Some(digest) => Ok(digest.clone()),
+            None => digest::of_store(store, &owners.lineage(self.source)).map(|it| it.hash),
+        });
         let failure = digest.and_then(|digest| descent.record(store, &digest)).err()?;
         Some(format!(
             "the data is restored, but the store has no record of this restore. If this cluster is to back up to {}, create \

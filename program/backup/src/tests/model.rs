@@ -63,8 +63,8 @@ struct Model {
     staging: Staging,
     /// The ids that production has had.
     production: Vec<ClusterId>,
-    /// How many of them were replaced by a recovery. Retention keeps the last history of each.
-    recoveries: usize,
+    /// How many of them were replaced without a proof of descent. Retention keeps the last history of each.
+    unproven: usize,
     /// For each of production's databases, the true times of its changes and the new values.
     changes: BTreeMap<&'static str, Vec<(i64, Option<u64>)>>,
     /// The values that single backups have stored beside a continuous one, which may not have noticed them yet.
@@ -88,7 +88,7 @@ impl Model {
             world,
             staging: Staging::Absent,
             production: Vec::new(),
-            recoveries: 0,
+            unproven: 0,
             stored_beside: Vec::new(),
             changes: NAMES.map(|name| (name, vec![(0, None)])).into(),
         };
@@ -276,7 +276,7 @@ impl Model {
             let mut recovered = self.world.state().clusters[&self.id(PRODUCTION)].clone();
             recovered.recovered_from.insert(source, Some(recovered.index));
             recovered.index += 1;
-            self.recoveries += 1;
+            self.unproven += 1;
             self.found(PRODUCTION, recovered);
         } else {
             // The new cluster may come from a drill, after which the old one has continued.
@@ -294,6 +294,7 @@ impl Model {
                 None => [(false, false), (true, false), (true, true)][self.below(3) as usize],
             };
             if is_early {
+                self.unproven += 1;
                 NAMES
                     .into_iter()
                     .for_each(|name| self.write(PRODUCTION, name, has_table && name == "a"));
@@ -576,7 +577,7 @@ impl Model {
                 .take(former)
                 .filter(|it| it[1].began < it[0].began)
                 .count();
-            if former <= self.recoveries && ids.len() - former <= 4 + wrong {
+            if former <= self.unproven && ids.len() - former <= 4 + wrong {
                 return;
             }
         }
