@@ -90,6 +90,16 @@ def test_damage_of_a_database_that_only_the_store_has_fails_the_check(node: Clus
 
 
 @pytest.mark.long
+def test_a_wait_of_over_a_minute_blames_no_clock(node: Cluster, folder: Folder) -> None:
+    for name in NAMES:
+        sql(node, "CREATE TABLE t(a)", name)
+    with Follower(node, folder, "--database=app.db"):
+        wait_for_heartbeat(folder)
+        done = run("status", "--check", "--backup", folder.name, node.list, "--timeout=70", timeout=100)
+    assert done.returncode == 1 and "lacks this cluster's b.db" in done.stderr, done.stderr
+
+
+@pytest.mark.long
 def test_an_idle_node_notices_that_its_bucket_was_deleted(tmp_path: Path) -> None:
     with MockStore() as mock, Cluster(tmp_path, 1, node=Server) as cluster:
         cluster[1].serve(None, "--backup=s3://backups/db", program=None, AWS_ENDPOINT_URL=mock.url, **KEYS)

@@ -11,6 +11,7 @@ use crate::archive::digest;
 use crate::clock::{Time, describe};
 use crate::cluster::databases::{Listed, cannot_list};
 use crate::cluster::source::Survey;
+use crate::moment::Moment;
 use crate::ownership::heartbeat::{Sign, last_backup};
 use crate::ownership::owners::Owners;
 use crate::ownership::roster;
@@ -45,7 +46,8 @@ pub fn judge(store: &dyn Store, survey: &Survey, warnings: &mut Vec<String>) -> 
     warnings.clear();
     let listed = survey.databases.as_ref().ok_or_else(cannot_list)?;
     let owners = Owners::load(store)?;
-    let (owner, now) = (owners.current(), survey.asked.wall);
+    // The survey is as old as the check's wait, during which heartbeats continue.
+    let (owner, now) = (owners.current(), Moment::now().wall);
     if owners.is_shared() {
         return Ok(Some(Staleness::Foreign("has several living owners".to_owned())));
     }
