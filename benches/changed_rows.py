@@ -112,7 +112,8 @@ def main() -> None:
     if not shutil.which("sqldiff"):
         sys.exit("changed_rows: sqldiff is missing. What to do: install sqlite3-tools")
     with tempfile.TemporaryDirectory() as folder:
-        bench = Bench(options.build.resolve(), Path(folder), options.megabytes)
+        build = options.build.resolve()
+        bench = Bench(build / "dqlitepy", build / "libdqlitepy.so", Path(folder), options.megabytes)
         create_database(bench.folder / "small.db", SMALL_MEGABYTES)
         results = measure_diff(bench, options.rounds)
         with bench.node() as pid:

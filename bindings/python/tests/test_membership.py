@@ -169,6 +169,13 @@ def test_the_last_task_of_a_queue_owns_its_block(node, database):
             for value in values:
                 await shared.execute("INSERT INTO queued VALUES (?)", [value])
 
+    async def failing_block(shared, waiter):
+        async with shared:
+            await shared.execute("INSERT INTO queued VALUES ('half')")
+            await waiter
+            await Context().run(asyncio.create_task, other_block(shared))
+            raise ZeroDivisionError
+
     async def main():
         async with aio.connect(node, database) as shared:
             async with shared:
@@ -176,11 +183,7 @@ def test_the_last_task_of_a_queue_owns_its_block(node, database):
                 waiter = Context().run(asyncio.create_task, other_block(shared, "whole"))
                 await shared.execute_fetchall("SELECT 'the other block queues meanwhile'")
             with pytest.raises(ZeroDivisionError):
-                async with shared:
-                    await shared.execute("INSERT INTO queued VALUES ('half')")
-                    await waiter
-                    await Context().run(asyncio.create_task, other_block(shared))
-                    raise ZeroDivisionError
+                await failing_block(shared, waiter)
             return await shared.execute_fetchall("SELECT x FROM queued")
 
     assert asyncio.run(main()) == [("whole",)]
