@@ -184,18 +184,20 @@ fn place_for_members(clients: SocketAddr, node_address: &str) -> Option<SocketAd
 /// Returns the sockets that cover both `at`, to which `first` is bound, and if possible `place`.
 fn add_listener(first: Socket, at: SocketAddr, place: SocketAddr) -> io::Result<Vec<Socket>> {
     let warn = |error: &io::Error| log::warn!("other members cannot forward SQL to {place}: {error}");
-    match bind(place) {
-        Ok((second, _)) => Ok(vec![first, second]),
-        // No second socket can have the port beside one for every interface.
-        Err(_) if place.ip().is_unspecified() => {
-            drop(first);
-            Ok(vec![bind(place).inspect_err(warn).or_else(|_| bind(at))?.0])
-        }
-        Err(error) => {
-            warn(&error);
-            Ok(vec![first])
-        }
+    // No second socket can listen beside one for every interface, although some kernels let it bind.
+    if includes(place, at) {
+        drop(first);
+        return Ok(vec![bind(place).inspect_err(warn).or_else(|_| bind(at))?.0]);
     }
+    let second = bind(place).inspect_err(warn).map(|(socket, _)| socket);
+    Ok([first].into_iter().chain(second).collect())
+}
+
+/// Returns true if a socket at `place` also gets the connections to `other`.
+fn includes(place: SocketAddr, other: SocketAddr) -> bool {
+    let only_v6 = || Socket::new(Domain::IPV6, Type::STREAM, None)?.only_v6();
+    place.ip().is_unspecified()
+        && (place.is_ipv4() == other.is_ipv4() || (place.is_ipv6() && only_v6().is_ok_and(|it| !it)))
 }
 
 fn start_threads(front: &Arc<Front>, sockets: &[Socket], clients: IpAddr) -> io::Result<Handle> {
