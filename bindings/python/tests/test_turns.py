@@ -254,6 +254,33 @@ def test_a_transaction_cannot_be_committed_in_part(connection, other):
     assert (stored(other), is_locked(other)) == ([], False)
 
 
+@pytest.mark.parametrize("autocommit", [False, True])
+@pytest.mark.parametrize("rest", [[], [2]])
+def test_run_transaction_stores_no_half_after_a_statement_has_rolled_back(connection, other, run, rest, autocommit):
+    def work(it):
+        for value in (1, None, *rest):
+            with suppress(db.IntegrityError):
+                it.execute(sql, [value])
+
+    async def work_async(it):
+        for value in (1, None, *rest):
+            with suppress(db.IntegrityError):
+                await it.execute(sql, [value])
+
+    async def in_a_task(shared):
+        shared.autocommit = autocommit
+        await shared.run_transaction(work_async)
+
+    sql, connection.autocommit = "INSERT OR ROLLBACK INTO t VALUES (?)", autocommit
+    with pytest.raises(db.OperationalError, match="rolled this block"):
+        run(in_a_task)
+    with connection:
+        with pytest.raises(db.OperationalError, match="rolled this block"):
+            connection.run_transaction(work)
+        connection.execute(INSERT, [3])
+    assert stored(other) == [3]
+
+
 def test_run_transaction_passes_on_the_end_of_a_cursor(connection):
     with pytest.raises(StopIteration):
         connection.run_transaction(lambda it: next(it.execute("SELECT a FROM t")))

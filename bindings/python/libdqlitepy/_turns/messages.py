@@ -5,8 +5,8 @@ TAKEN_OVER = (
     "That block may be stored in part. Use `with db.transaction() as tx:`, or commit before slow work"
 )
 BLOCK_LOST = (
-    "another thread or task has rolled this block's changes back: leave the block or call rollback(), and begin again. "
-    "`with db.transaction() as tx:` prevents this"
+    "a failed statement, or another thread or task, has rolled this block's changes back: leave the block or call rollback(), "
+    "and begin again. `with db.transaction() as tx:` keeps other threads and tasks out"
 )
 LEVEL_LOST = "the transaction has ended before its block, by rollback(), close(), a generator or a statement: leave the block"
 LATE = (
