@@ -34,8 +34,15 @@ PEER_BUGS = {
     "living_peer": "several peers store the same change",
 }
 LOSS_BUGS = {"lost_end": "a stale store passes the check"}
-MODELS = {"containers": CONTAINER_BUGS, "moments": MOMENT_BUGS, "peers": PEER_BUGS, "losses": LOSS_BUGS}
-BUGS |= CONTAINER_BUGS | MOMENT_BUGS | PEER_BUGS | LOSS_BUGS
+DEPLOYMENT_BUGS = {"restore_into_owner": "the only backup of rows is gone"}
+MODELS = {
+    "containers": CONTAINER_BUGS,
+    "moments": MOMENT_BUGS,
+    "peers": PEER_BUGS,
+    "losses": LOSS_BUGS,
+    "deployments": DEPLOYMENT_BUGS,
+}
+BUGS |= CONTAINER_BUGS | MOMENT_BUGS | PEER_BUGS | LOSS_BUGS | DEPLOYMENT_BUGS
 
 
 def test_each_marked_rule_has_a_case():

@@ -109,7 +109,7 @@ impl Plan {
         };
         let digest = Owners::load(store).and_then(|owners| match &self.digest {
             // An owner's histories from before the restore would replace the source's, and it may be lost before it stores more.
-            _ if owners.all().contains(&descent.cluster) => Ok(String::new()),
+            _ if owners.all().contains(&descent.cluster) && keeps("restore_into_owner") => Ok(String::new()),
             Some(digest) => Ok(digest.clone()),
             None => digest::of_store(store, &owners.lineage(self.source)).map(|it| it.hash),
         });

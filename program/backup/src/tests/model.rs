@@ -1,6 +1,7 @@
 //! Drives writers, backups, retention, restarts, wrong clocks, a second cluster and a faulty store at random, and compares
 //! restores with what really happened. DQLITEPY_BACKUP_SEED sets the first seed, and DQLITEPY_BACKUP_SEEDS their number.
 
+mod deployments;
 mod losses;
 mod peers;
 
