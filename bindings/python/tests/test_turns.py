@@ -281,6 +281,83 @@ def test_run_transaction_stores_no_half_after_a_statement_has_rolled_back(connec
     assert stored(other) == [3]
 
 
+RESTS = {
+    "transaction": lambda it, write: write(it.transaction(), 2),
+    "block": lambda it, write: write(it, 2),
+    "run_whole": lambda it, _: it.run_whole([(INSERT, [2])]),
+    "run_transaction": lambda it, _: it.run_transaction(lambda inner: inner.execute(INSERT, [2])),
+}
+
+
+@pytest.mark.parametrize("begins_again", [False, True])
+@pytest.mark.parametrize("rest", RESTS)
+def test_only_a_rollback_lets_run_transaction_continue_after_a_loss(connection, other, run, rest, begins_again):
+    def work(it):
+        it.execute(INSERT, [1])
+        with suppress(db.IntegrityError):
+            it.execute(failing)
+        if begins_again:
+            it.rollback()
+        for _ in range(2):
+            with suppress(db.OperationalError):
+                RESTS[rest](it, write)
+
+    async def work_async(it):
+        await it.execute(INSERT, [1])
+        with suppress(db.IntegrityError):
+            await it.execute(failing)
+        if begins_again:
+            await it.rollback()
+        for _ in range(2):
+            with suppress(db.OperationalError):
+                await RESTS[rest](it, write_async)
+
+    failing = "INSERT OR ROLLBACK INTO t VALUES (NULL)"
+    for call in (lambda: connection.run_transaction(work), lambda: run(lambda it: it.run_transaction(work_async))):
+        with nullcontext() if begins_again else pytest.raises(db.OperationalError, match="rolled this block"):
+            call()
+    assert stored(other) == ([2] * 4 if begins_again else [])
+
+
+@pytest.mark.parametrize("before", ["nothing", "change", "undone change"])
+def test_run_transaction_fails_if_a_nested_block_has_undone_its_changes(connection, other, run, before):
+    def work(it):
+        if before != "nothing":
+            it.execute(INSERT, [1])
+        if before == "undone change":
+            it.rollback()
+        with suppress(db.IntegrityError):
+            write(it, 2, None)
+        it.execute(INSERT, [3])
+
+    async def work_async(it):
+        if before != "nothing":
+            await it.execute(INSERT, [1])
+        if before == "undone change":
+            await it.rollback()
+        with suppress(db.IntegrityError):
+            await write_async(it, 2, None)
+        await it.execute(INSERT, [3])
+
+    for call in (lambda: connection.run_transaction(work), lambda: run(lambda it: it.run_transaction(work_async))):
+        with pytest.raises(db.OperationalError, match="rolled this block") if before == "change" else nullcontext():
+            call()
+    assert stored(other) == ([] if before == "change" else [3, 3])
+
+
+def test_run_transaction_that_begins_again_stores_no_half_after_another_one(other, run):
+    async def work(it):
+        await it.rollback()
+        await Context().run(asyncio.create_task, it.run_transaction(lambda inner: inner.execute(INSERT, [1])))
+        for value in (2, None, 3):
+            with suppress(db.IntegrityError):
+                await it.execute("INSERT OR ROLLBACK INTO t VALUES (?)", [value])
+
+    with pytest.raises(db.OperationalError, match="rolled this block"):
+        run(lambda it: it.run_transaction(work))
+    assert stored(other) == [1]
+
+
 def test_run_transaction_passes_on_the_end_of_a_cursor(connection):
     with pytest.raises(StopIteration):
         connection.run_transaction(lambda it: next(it.execute("SELECT a FROM t")))

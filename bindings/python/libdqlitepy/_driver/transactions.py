@@ -148,6 +148,12 @@ class Transactions(Session):
         if isinstance(scope, Level):
             return (yield from self._abandon(scope))
         turns, is_abandoned = self._turns, True
+        # The function of run_transaction may catch the error of a nested block, and must not store its rest alone.
+        outer = turns.scopes.current()
+        is_in_attempt = not scope and 0 < outer.attempt_depth <= outer.exits
+        if is_in_attempt and outer.is_lost:
+            return  # nothing is left to undo, and a rollback would forget the loss
+        loses_outer = is_in_attempt and outer.has_changes
         try:
             if scope:
                 # Under autocommit there is no second half. Nor is the work of a generator's caller that of the generator.
@@ -157,6 +163,8 @@ class Transactions(Session):
                 yield from self._wait(self.rollback())
             is_abandoned = False
         finally:
+            if loses_outer:
+                outer.is_lost = True
             if scope:
                 turns.scopes.leave(scope, is_abandoned=is_abandoned)
 
@@ -202,15 +210,21 @@ class Transactions(Session):
 
     @procedure
     def _run_attempt(self, function: Callable[[Any], Pending]) -> Steps[Any]:
+        outer = self._turns.scopes.current()  # which may become the attempt's block, and outlast it
+        outer_depth = outer.attempt_depth
         yield from self._enter_block(None)
         try:
-            self._turns.claim(self._turns.scopes.current())
-            result = yield from self._wait(function(self))
-        except BaseException:
-            yield from self._exit_block(None, True)
-            raise
-        yield from self._exit_block(None, False)
-        return result
+            try:
+                self._turns.claim(block := self._turns.scopes.current())
+                block.attempt_depth, block.has_changes = block.exits, False
+                result = yield from self._wait(function(self))
+            except BaseException:
+                yield from self._exit_block(None, True)
+                raise
+            yield from self._exit_block(None, False)
+            return result
+        finally:
+            outer.attempt_depth = outer_depth
 
     # -- run_whole
 

@@ -16,8 +16,9 @@ _savepoints = itertools.count(1)
 
 def refuse_late_member(scope: Scope) -> None:
     """Its transaction would have been a savepoint of the failed one. That of a block's member is independent."""
-    if isinstance(level := continued(scope), Level) and level.has_failed:
-        raise level.loss()
+    scope = continued(scope)
+    if (isinstance(scope, Level) and scope.has_failed) or (scope.attempt_depth and scope.is_lost):
+        raise scope.loss()
 
 
 def plan(turns: Ownership, level: Level, *, in_transaction: bool) -> None:

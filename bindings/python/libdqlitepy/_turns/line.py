@@ -139,7 +139,7 @@ class Turns(Ownership):
         if in_transaction := _steps.in_transaction(session) == 1:
             self.note_time(self.running, began)
         elif self.owner:
-            if has_failed and self.repeats:  # the function may catch the error, and would then commit its rest alone
+            if has_failed and self.owner.attempt_depth:  # the function may catch the error, and commit its rest alone
                 self.owner.is_lost = True
             self.end(is_lost=has_failed)
         if self.empty.members:

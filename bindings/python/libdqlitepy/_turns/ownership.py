@@ -73,6 +73,8 @@ class Ownership:
 
     def note_change(self, session: int, statement: Statement | None = None) -> None:
         self._note_writer(session, statement)
+        if (scope := self.running) and 0 < scope.attempt_depth == scope.exits:
+            scope.has_changes = True  # outside the function's nested blocks
         self.empty.attempt = None
         if self.empty.members and not self.has_own_transaction(self.running):
             self.empty.note_change(statement)
@@ -142,6 +144,8 @@ class Ownership:
             self.progress_at = _turns.monotonic()
         while isinstance(self.owner, Level):
             self.owner.is_lost, self.owner = True, self.owner.parent
+        for writer in self.writers.copy():
+            writer.has_changes = False
         self.owner, self.writers = None, set()
 
     def abandoned(self) -> Scope | None:

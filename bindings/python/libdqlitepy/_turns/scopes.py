@@ -24,6 +24,7 @@ class Scope:
     is_lost = False  # whether its transaction has ended without it
     is_abandoned = False  # whether the next caller has to undo what it still owns
     exits = 0  # how many `with db:` statements have yet to leave it
+    attempt_depth = 0  # the value of `exits` for the function of a run_transaction, while that call runs in it
     snapshot: Snapshot | None = None
     generator = 0  # that has begun this level, and may yield inside it
     has_changes_of_loop = False  # over that generator
