@@ -5,20 +5,26 @@ import random
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from contextvars import Context, copy_context
 
 import libdqlitepy
 
-SCHEMA = "CREATE TABLE part (request NOT NULL); CREATE TABLE counter AS SELECT 0 AS n"
+SCHEMA = """
+CREATE TABLE part (request NOT NULL); CREATE TABLE counter AS SELECT 0 AS n;
+CREATE TRIGGER keep BEFORE DELETE ON counter BEGIN SELECT RAISE(ROLLBACK, 'kept'); END
+"""
 INSERT = "INSERT INTO part VALUES (?)"
 PARTS = "SELECT * FROM part WHERE request = ?"
 FORMS = ["block", "block", "transaction", "transaction", "run_transaction", "read_only"]
-FAULTS = ["at once", "constraint", "rollback", "exception", "cancelled", *[None] * 7]
+CAUGHT = ["caught conflict", "caught trigger"]  # except in `with db:`, which would store its rest as in sqlite3
+FAULTS = ["at once", "constraint", "rollback", *CAUGHT, "exception", "cancelled", *[None] * 7]
 FAILING = {
     "at once": "INSERT INTO part VALUES (NULL)",
     "constraint": "INSERT INTO part VALUES (NULL)",
     "rollback": "INSERT OR ROLLBACK INTO part VALUES (NULL)",
+    "caught conflict": "INSERT OR ROLLBACK INTO part VALUES (NULL)",
+    "caught trigger": "DELETE FROM counter RETURNING n",
 }
 
 
@@ -36,6 +42,8 @@ class Request:
         self.cancelled_after = dice.random() ** 3 / 20 if self.fault == "cancelled" else None
         self.delay = dice.random() / 100  # without it, a client would always arrive between two transactions
         self.has_straggler, self.drops_generator = dice.random() < 0.5, dice.random() < 0.2
+        self.catches = self.fault in CAUGHT and self.form in ("transaction", "run_transaction")
+        self.continues_nested = dice.random() < 0.3
         self.straggler = None
 
     def statements(self):
@@ -52,11 +60,12 @@ class Request:
         if self.form != "block":
             yield INSERT, [self.number]
         yield "UPDATE counter SET n = ?", [count + 1]
-        if self.fault in FAILING:
+        if self.fault in FAILING and not self.catches:
             yield FAILING[self.fault], []
         if self.fault == "exception":
             raise PlannedError
-        yield INSERT, [self.number]
+        if not self.catches:
+            yield INSERT, [self.number]
 
     def _block(self, db):
         return db if self.form == "block" else db.transaction(read_only=self.form == "read_only")
@@ -72,6 +81,11 @@ class Request:
                 with suppress(PlannedError), it.transaction() as inner:
                     inner.execute(INSERT, [self.number])
                     raise PlannedError
+        if self.catches:
+            with suppress(libdqlitepy.IntegrityError):
+                it.execute(FAILING[self.fault])
+            with it.transaction() if self.continues_nested else nullcontext(it) as rest:
+                rest.execute(INSERT, [self.number])
 
     def run(self, db, helpers=None):
         time.sleep(self.delay)
@@ -98,6 +112,11 @@ class Request:
                 _, rows = await asyncio.gather(undone(), call)
             else:
                 rows = await (asyncio.ensure_future(call) if self.delegates else call)
+        if self.catches:
+            with suppress(libdqlitepy.IntegrityError):
+                await it.execute(FAILING[self.fault])
+            async with it.transaction() if self.continues_nested else nullcontext(it) as rest:
+                await rest.execute(INSERT, [self.number])
 
     async def _run_async(self, db):
         if self.form == "run_transaction":
@@ -129,6 +148,8 @@ class Request:
         if error is None:
             return "read" if self.form == "read_only" else "stored"
         if isinstance(error, PlannedError | libdqlitepy.IntegrityError):
+            return "failed"
+        if self.fault in CAUGHT and isinstance(error, libdqlitepy.OperationalError) and "leave the block" in str(error):
             return "failed"
         if isinstance(error, asyncio.TimeoutError) and self.fault == "cancelled":
             return "cancelled"
@@ -220,7 +241,7 @@ class RoughRequest(Request):
 
     def outcome(self, error=None):
         """The driver cannot know that no request depends on a failed statement's lock. It never refuses a transaction()."""
-        if "failed statement" not in str(error):
+        if "earlier, failed statement" not in str(error):
             return super().outcome(error)
         return "refused" if self.fails_outside or self.form == "block" else repr(error)
 
