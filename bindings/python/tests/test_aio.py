@@ -12,6 +12,7 @@ import libdqlitepy as db
 from libdqlitepy import aio
 
 ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n"
+ROWS_THEN_ENDLESS = ENDLESS.replace("count(*) FROM n", "zeroblob(5000) FROM n WHERE i < 200")
 
 
 @pytest.fixture
@@ -197,21 +198,47 @@ def test_copies_and_the_leader(node, database, tmp_path):
     assert [name for name in dir(db.Connection) if name[0] != "_" and not hasattr(aio.Connection, name)] == []
 
 
-def test_a_cancelled_block_fails_no_call_outside_blocks(node, database):
+@pytest.mark.parametrize("stop", ["cancel", "interrupt"])
+@pytest.mark.parametrize("sql", [f"INSERT INTO t {ENDLESS}", ROWS_THEN_ENDLESS], ids=["change", "fetch"])
+def test_a_cancelled_block_fails_no_call_outside_blocks(node, database, sql, stop):
     async def block(shared, has_written):
         async with shared:
             await shared.execute("INSERT INTO t VALUES (1)")
+            cursor = await shared.execute(sql) if sql is ROWS_THEN_ENDLESS else None
             has_written.set()
-            await shared.execute(f"INSERT INTO t {ENDLESS}")
+            try:
+                await (cursor.fetchall() if cursor else shared.execute(sql))
+            finally:
+                has_written.clear()
+
+    def end(shared, task, has_written):
+        if stop == "cancel":
+            task.cancel()
+        elif has_written.is_set():  # an interrupt can fall between two requests
+            shared.interrupt()
+            task.get_loop().call_later(0.05, end, shared, task, has_written)
 
     async def main():
         async with aio.connect(node, database) as shared:
             await shared.executescript("CREATE TABLE t (x)")
             task = asyncio.create_task(block(shared, has_written := asyncio.Event()))
             await has_written.wait()
-            asyncio.get_running_loop().call_later(0.05, task.cancel)
+            asyncio.get_running_loop().call_later(0.05, end, shared, task, has_written)
             rows = await shared.execute_fetchall("SELECT x FROM t")
             await asyncio.wait([task])
-            return rows, task.cancelled()
+            return rows, task.cancelled() or isinstance(task.exception(), db.OperationalError)
 
     assert asyncio.run(main()) == ([], True)
+
+
+def test_a_cancelled_read_after_a_failed_statement_fails_no_other_read(node, database):
+    async def main():
+        async with aio.connect(node, database) as shared:
+            await shared.executescript("CREATE TABLE t (x NOT NULL)")
+            with pytest.raises(db.IntegrityError):
+                await shared.execute("INSERT INTO t VALUES (NULL)")
+            with pytest.raises(asyncio.TimeoutError):
+                await asyncio.wait_for(shared.execute(ENDLESS), 0.05)
+            return await asyncio.create_task(shared.execute_fetchall("SELECT x FROM t"))
+
+    assert asyncio.run(main()) == []

@@ -110,7 +110,7 @@ class AsyncConnection(Transactions):
             has_failed = False
             return result
         except asyncio.CancelledError:
-            turns.cancelled = scope
+            turns.note_stop(scope)
             if not was_inside and self._session and self._in_transaction:
                 await self._undo_begin()
             raise

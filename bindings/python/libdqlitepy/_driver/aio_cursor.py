@@ -137,6 +137,10 @@ class AsyncCursor(BaseCursor):
         except Error as error:
             self._failure = error
             self._drop_rows()
+        except asyncio.CancelledError:
+            if not for_other:
+                self._source._turns.note_stop(self._source._turns.scopes.current())
+            raise
 
     async def _all_rows(self) -> list[Values]:
         await self._buffer_all()

@@ -276,6 +276,8 @@ class BaseConnection:
     def _interrupt_session(self) -> None:
         if repeats := self._turns.repeats:
             repeats.was_stopped = True
+        if self._turns.running or self._is_reading():
+            self._turns.note_stop(self._turns.running or self._turns.owner)
         check(lib.dqlitepy_session_interrupt(self._open()))
 
     def _want_transaction(self) -> None:

@@ -19,7 +19,7 @@ class Ownership:
         self.owner: Scope | None = None
         self.running: Scope | None = None
         """The scope of the call that has the lock. The drivers skip this package while no scope is involved."""
-        self.cancelled: Scope | None = None  # that of a cancelled call, until another call succeeds
+        self.cancelled: Scope | None = None  # that of a cancelled or interrupted call, until another call succeeds
         self.wants_lock = False  # whether the running statement, even one without a scope, may be waiting for the write lock
         self.writers: set[Scope] = set()  # of the open transaction
         self.last_writer: object = 0
@@ -39,6 +39,10 @@ class Ownership:
     def has_own_transaction(self, scope: Scope | None) -> bool:
         """Whether it is a transaction() or run_transaction, which never continues the transaction of a failed statement."""
         return isinstance(scope, Level) or bool(self.repeats and scope and scope is self.owner)
+
+    def note_stop(self, scope: Scope | None) -> None:
+        """Follows a cancellation or an interrupt, which may have ended the transaction. Others should not get that error."""
+        self.cancelled, self.empty.announced_at = scope, 0.0
 
     def note_time(self, scope: Scope | None, began: float) -> None:
         """Follows work of a scope inside the driver, which ends now."""
