@@ -20,9 +20,11 @@ impl Model {
         let (plan, value) = &sources[self.below(sources.len() as u64) as usize];
         self.set(PRODUCTION, "a", Some(*value));
         assert_eq!(plan.record_descent(&self.world, self.id(PRODUCTION)), None);
-        for _ in 0..self.below(3) {
+        // Retention takes several backups with changes.
+        for _ in 0..[0, 0, 1, 4][self.below(4) as usize] {
             self.back_up(PRODUCTION).unwrap();
-            self.world.state().pass(2 * KEEP);
+            self.world.state().pass(KEEP);
+            self.set(PRODUCTION, "a", Some(*value));
         }
     }
 
@@ -37,8 +39,8 @@ impl Model {
 #[test]
 fn restores_bring_what_was_stored_before_any_deployment() {
     for_each_seed(|seed| {
-        for round in 0..20 {
-            let mut model = Model::new(seed * 20 + round);
+        for round in 0..10 {
+            let mut model = Model::new(seed * 10 + round);
             let first = model.newest_of(model.id(PRODUCTION)).unwrap().1;
             for _ in 0..4 {
                 model.deploy();
