@@ -181,6 +181,17 @@ impl Owners {
         Ok(())
     }
 
+    /// Deletes a cluster's records of other sources, whose data the restore `latest` has replaced. Before its first claim it has
+    /// stored none of that data, so they would let its backup delete the only copy.
+    pub fn forget_replaced_restores(&self, store: &dyn Store, latest: Descent) -> Result<()> {
+        for descent in &self.descents {
+            if descent.cluster == latest.cluster && descent.source != latest.source {
+                store.delete(&descent.path())?;
+            }
+        }
+        Ok(())
+    }
+
     /// Before a cluster's first claim, records the last owner from which it was recovered. An owner that has stored a later
     /// log entry than the recovery had gets no record, and neither does one for which that is unknown: the cluster may lack its writes.
     pub fn record_recovery(

@@ -107,11 +107,16 @@ impl Plan {
             source: self.source,
             is_rewound: self.digest.is_none(),
         };
-        let digest = Owners::load(store).and_then(|owners| match &self.digest {
+        let digest = Owners::load(store).and_then(|owners| {
             // An owner's histories from before the restore would replace the source's, and it may be lost before it stores more.
-            _ if owners.all().contains(&descent.cluster) && keeps("restore_into_owner") => Ok(String::new()),
-            Some(digest) => Ok(digest.clone()),
-            None => digest::of_store(store, &owners.lineage(self.source)).map(|it| it.hash),
+            if owners.all().contains(&descent.cluster) && keeps("restore_into_owner") {
+                return Ok(String::new());
+            }
+            owners.forget_replaced_restores(store, descent)?;
+            match &self.digest {
+                Some(digest) => Ok(digest.clone()),
+                None => digest::of_store(store, &owners.lineage(self.source)).map(|it| it.hash),
+            }
         });
         let failure = digest.and_then(|digest| descent.record(store, &digest)).err()?;
         Some(format!(
