@@ -180,11 +180,14 @@ fn update_stored_columns(session: &mut Session, table: &str, deadline: Instant) 
         "SELECT DISTINCT t.name FROM sqlite_schema AS t, pragma_foreign_key_list(t.name) AS k, pragma_table_xinfo({text}) AS c
          WHERE k.[table] = {text} COLLATE NOCASE AND k.[to] = c.name COLLATE NOCASE AND c.hidden"
     ))?;
-    // A trigger that names a generated column may have copied it, as into a full-text index, which would keep the outdated value.
+    // A trigger may have copied a generated column, as into a full-text index, which would keep the outdated value. It can reach
+    // the column by its name, by `*` or through a view. A name that needs quotes has several spellings, so it always counts.
     dependents.extend(ask(format!(
         "SELECT DISTINCT t.name FROM sqlite_schema AS t, pragma_table_xinfo({text}) AS c
          WHERE t.type = 'trigger' AND t.tbl_name = {text} COLLATE NOCASE AND c.hidden
-         AND lower(t.sql) GLOB '*[^a-z0-9_]' || lower(c.name) || '[^a-z0-9_]*'"
+         AND (lower(t.sql) GLOB '*[^a-z0-9_]' || lower(c.name) || '[^a-z0-9_]*' OR lower(c.name) GLOB '*[^a-z0-9_]*'
+              OR t.sql GLOB '*[^(][*]*'
+              OR EXISTS (SELECT 1 FROM sqlite_schema AS v WHERE v.type = 'view' AND instr(lower(t.sql), lower(v.name))))"
     ))?);
     // A trigger with invalid UTF-8 could not be created again as it was.
     let triggers = ask(format!("SELECT sql {}", triggers_of(table)))?;

@@ -113,6 +113,34 @@ def test_a_stored_column_beside_a_trigger_is_updated(stored, address):
         assert connection.execute(state).fetchall() == [(0, 0)]
 
 
+@pytest.mark.parametrize(
+    ("column", "copy"),
+    [
+        ("s", "VALUES (new.s)"),
+        ('"size [mm]"', 'VALUES (new."size [mm]")'),
+        ("s", "SELECT max(y) FROM (SELECT 0 AS x, 0 AS y UNION ALL SELECT * FROM doc)"),
+        ("s", "SELECT word FROM shown"),
+    ],
+    ids=["name", "quoted name", "star", "view"],
+)
+def test_a_stored_column_stays_as_its_trigger_has_copied_it(tmp_path, address, column, copy):
+    file = tmp_path / "old.db"
+    with closing(sqlite3.connect(file)) as old:
+        old.create_function("round", 1, lambda _: 1.0, deterministic=True)
+        old.executescript(f"""
+            CREATE TABLE doc (a, {column} AS (round(a)) STORED UNIQUE);
+            CREATE VIEW shown (word) AS SELECT {column} FROM doc;
+            CREATE TABLE copied (value);
+            CREATE TRIGGER copies AFTER INSERT ON doc BEGIN INSERT INTO copied {copy}; END;
+            INSERT INTO doc VALUES (0.4);
+        """)
+    content = file.read_bytes()
+    file.write_bytes(content[:96] + (3_054_001).to_bytes(4, "big") + content[100:])
+    with db.Node(address, tmp_path / "new") as node, closing(db.connect(node, "app.db", autocommit=True)) as connection:
+        connection.restore(file)
+        assert connection.execute("SELECT * FROM shown, copied").fetchall() == [(1.0, 1.0)]
+
+
 def test_a_stored_column_that_triggers_copy_stays_equal_to_its_copy(tmp_path, address):
     file = tmp_path / "old.db"
     with closing(sqlite3.connect(file)) as old:
