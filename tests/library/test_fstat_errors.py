@@ -22,9 +22,13 @@ import os, sys, libdqlitepy
 db = libdqlitepy.open("a.db", address=sys.argv[1], dir=sys.argv[2], autocommit=True, timeout=10)
 db.execute("CREATE TABLE t(a)")
 open(os.environ["FAILING"], "w").close()
+# A write that the kernel takes at once needs no fstat, but the end of a segment does.
+before = 0
+while before < 400 and not os.path.getsize(os.environ["FAILING"]):
+    before += db.execute("INSERT INTO t VALUES (randomblob(100000))").rowcount
 for _ in range(20):
     db.execute("INSERT INTO t VALUES (randomblob(100000))")
-print(db.execute("SELECT count(*) FROM t").fetchone()[0], os.path.getsize(os.environ["FAILING"]))
+print(db.execute("SELECT count(*) FROM t").fetchone()[0] - before, os.path.getsize(os.environ["FAILING"]))
 """
 
 
