@@ -22,6 +22,10 @@ def voters(node):
     return (node.dir / "cluster.yaml").read_text().count("Role: 0")
 
 
+def role_in(node, member):
+    return (node.dir / "cluster.yaml").read_text().partition(f"{member.address}\n  Role: ")[2][:1]
+
+
 def entry(member, role):
     return member.address.encode() + bytes([0, role])
 
@@ -122,24 +126,24 @@ def test_a_member_stores_no_promotion_that_it_cannot_record(tmp_path, faulty, wh
         cluster.settle()
 
 
-@pytest.mark.parametrize("count", [2, 3], ids=["lone leader", "follower"])
-def test_a_member_with_a_full_disk_records_a_promotion(tmp_path, count):
-    with Cluster(tmp_path, count, node=Server) as cluster:
-        *earlier, last = cluster.nodes
-        full = earlier[-1]
+@pytest.mark.parametrize("who", [0, 1], ids=["leader", "follower"])
+def test_a_member_with_a_full_disk_records_the_promotion_of_a_stand_by(tmp_path, who):
+    with Cluster(tmp_path, 4, node=Server) as cluster:
+        full, (lost, stand_by) = cluster.nodes[who], cluster.nodes[2:]
         full.dir.mkdir(exist_ok=True)
         subprocess.run(["mount", "-t", "tmpfs", "-o", "size=48m", "dqlitepy-test", full.dir], check=True)
-        for node in earlier:
+        for number, node in enumerate(cluster.nodes, 1):
             node.serve()
             node.wait_for_log(" serves ")
-        sql(earlier, "CREATE TABLE t(a)")
-        wait_until(lambda: voters(full) == len(earlier) and len(list(full.dir.glob("open-*"))) >= 3, WAIT, full.log)
+            wait_until(lambda number=number: number == 1 or voters(full) == min(number, 3), WAIT, full.log)
+        sql(cluster.nodes, "CREATE TABLE t(a)")
+        cluster.settle()
+        wait_until(lambda: role_in(full, stand_by) == "1" and len(list(full.dir.glob("open-*"))) >= 3, WAIT, full.log)
         with pytest.raises(OSError, match="No space left"):
             (full.dir / "filler").write_bytes(bytes(48 << 20))
-        last.serve()
-        wait_until(lambda: voters(full) == count and all_vote(cluster), WAIT, full.log)
-        insert(cluster.nodes, [0])
-        cluster.settle()
+        kill(lost)
+        wait_until(lambda: role_in(full, stand_by) == "0", 15, full.log)
+        insert(cluster.nodes[:2], [0])
 
 
 @pytest.mark.long
