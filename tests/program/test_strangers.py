@@ -78,7 +78,7 @@ def projects(request, tmp_path_factory):
     with serving(shop, address, *tls):
         fill(shop, "order")
         output("backup", shop, work / "store")
-        time = re.findall(r"\d{4}-[\d-]+T[\d:.]+Z", output("backup", "--list", "--json", work / "store"))[-1]
+        time = json.loads(output("backup", "--list", "--json", work / "store"))["databases"][0]["restorable"][0]["to"]
         output(shop, "app.db", "INSERT INTO t VALUES ('mistake')")
         output("backup", shop, work / "store")
     output("marker", work / "marker", "--database", "app.db", "--dir", shop, "--address", address, "--timeout-ms", 1000)
