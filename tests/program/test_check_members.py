@@ -45,7 +45,8 @@ def remove(host, *patterns):
     files = [file for pattern in patterns for file in host.dir.glob(pattern) if file.is_file()]
     assert files
     for file in files:
-        file.unlink()
+        # The node deletes obsolete segments itself, after it has stored its state again.
+        file.unlink(missing_ok=True)
 
 
 @pytest.mark.parametrize("storage", ["memory", "file"])
