@@ -34,7 +34,7 @@ PEER_BUGS = {
     "living_peer": "several peers store the same change",
 }
 LOSS_BUGS = {"lost_end": "a stale store passes the check"}
-DEPLOYMENT_BUGS = {"restore_into_owner": "the only backup of rows is gone"}
+DEPLOYMENT_BUGS = dict.fromkeys(["restore_into_owner", "replaced_restore"], "the only backup of rows is gone")
 MODELS = {
     "containers": CONTAINER_BUGS,
     "moments": MOMENT_BUGS,

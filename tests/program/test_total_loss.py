@@ -222,7 +222,8 @@ def test_retention_keeps_restored_rows_that_no_later_backup_has(node: Cluster, f
     assert query_backup(folder, NOTES, "--database=app.db", old) == ["old"]
 
 
-def test_retention_keeps_rows_that_a_second_restore_has_replaced(node: Cluster, folder: Folder) -> None:
+@pytest.mark.parametrize("options", [[], ["--database=app.db"], ["--database=app.db", "--as=app.db"]], ids=["all", "one", "as"])
+def test_retention_keeps_rows_that_a_second_restore_has_replaced(node: Cluster, folder: Folder, options: list[str]) -> None:
     back_up(node, folder.name)
     old = f"--from-cluster={status(node)['cluster_id']}"
     with servers(new_folder("lost"), 1) as lost:
@@ -230,7 +231,9 @@ def test_retention_keeps_rows_that_a_second_restore_has_replaced(node: Cluster, 
         ok("backup", lost.list, folder.name)
     with servers(new_folder("new"), 1) as new:
         ok("restore", new.list, folder.name, "--yes", old)
-        ok("restore", new.list, folder.name, "--yes")
+        ok("restore", new.list, folder.name, "--yes", "--database=app.db", "--as=copy.db")
+        assert records(folder)
+        ok("restore", new.list, folder.name, "--yes", *options)
         ok("backup", new.list, folder.name)
         first = max(folder.root.glob("v2/app.db/*"))
         wait_until(lambda: ok("backup", new.list, folder.name, "--keep=1s") and not first.exists(), 30, "the retention")

@@ -181,11 +181,14 @@ impl Owners {
         Ok(())
     }
 
-    /// Deletes a cluster's records of other sources, whose data the restore `latest` has replaced. Before its first claim it has
-    /// stored none of that data, so they would let its backup delete the only copy.
-    pub fn forget_replaced_restores(&self, store: &dyn Store, latest: Descent) -> Result<()> {
+    /// Deletes a cluster's records of other sources than `latest`, whose data a restore is about to replace. Before its first
+    /// claim it has stored none of that data, so they would let its backup delete the only copy.
+    pub fn forget_replaced_restores(&self, store: &dyn Store, cluster: ClusterId, latest: ClusterId) -> Result<()> {
+        if self.last_claim(cluster).is_some() || !keeps("replaced_restore") {
+            return Ok(());
+        }
         for descent in &self.descents {
-            if descent.cluster == latest.cluster && descent.source != latest.source {
+            if descent.cluster == cluster && descent.source != latest {
                 store.delete(&descent.path())?;
             }
         }

@@ -96,6 +96,12 @@ impl Plan {
         self.omitted.iter().map(|it| it.reason.as_str()).collect()
     }
 
+    /// Deletes the records that `cluster` has another source's data. Call it before the first database is replaced, because
+    /// a restore of some databases, or an interrupted one, writes no record.
+    pub fn forget_other_sources(&self, store: &dyn Store, cluster: ClusterId) -> Result<()> {
+        Owners::load(store)?.forget_replaced_restores(store, cluster, self.source)
+    }
+
     /// Records in the store that `cluster` has got all of its databases by this plan. Without the record a backup only
     /// keeps more, so a failure, as with read-only keys, is returned as a warning.
     pub fn record_descent(&self, store: &dyn Store, cluster: ClusterId) -> Option<String> {
@@ -112,7 +118,6 @@ impl Plan {
             if owners.all().contains(&descent.cluster) && keeps("restore_into_owner") {
                 return Ok(String::new());
             }
-            owners.forget_replaced_restores(store, descent)?;
             match &self.digest {
                 Some(digest) => Ok(digest.clone()),
                 None => digest::of_store(store, &owners.lineage(self.source)).map(|it| it.hash),

@@ -17,14 +17,22 @@ impl Model {
             self.back_up(PRODUCTION).unwrap();
         }
         let sources: Vec<_> = earlier.into_iter().filter_map(|id| self.newest_of(id)).collect();
-        let (plan, value) = &sources[self.below(sources.len() as u64) as usize];
-        self.set(PRODUCTION, "a", Some(*value));
-        assert_eq!(plan.record_descent(&self.world, self.id(PRODUCTION)), None);
+        let (id, mut value) = (self.id(PRODUCTION), 0);
+        // A second restore may be partial or interrupted, and then writes no record.
+        for is_whole in [true, self.below(2) == 0].into_iter().take(1 + self.below(2) as usize) {
+            let (plan, restored) = &sources[self.below(sources.len() as u64) as usize];
+            plan.forget_other_sources(&self.world, id).unwrap();
+            value = *restored;
+            self.set(PRODUCTION, "a", Some(value));
+            if is_whole {
+                assert_eq!(plan.record_descent(&self.world, id), None);
+            }
+        }
         // Retention takes several backups with changes.
         for _ in 0..[0, 0, 1, 4][self.below(4) as usize] {
             self.back_up(PRODUCTION).unwrap();
             self.world.state().pass(KEEP);
-            self.set(PRODUCTION, "a", Some(*value));
+            self.set(PRODUCTION, "a", Some(value));
         }
     }
 

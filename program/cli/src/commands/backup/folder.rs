@@ -129,9 +129,16 @@ impl<'a> Destination<'a> {
         label
     }
 
+    pub(super) fn has_content(&self, connection: &Connection) -> Result<bool> {
+        match self {
+            Self::Database { name, .. } => has_content(&connect::open(connection, name, true)?),
+            Self::NewPath(..) => Ok(false),
+        }
+    }
+
     pub(super) fn describe(&self, connection: &Connection) -> Result<String> {
         Ok(match self {
-            Self::Database { name, label } if has_content(&connect::open(connection, name, true)?)? => {
+            Self::Database { label, .. } if self.has_content(connection)? => {
                 format!("in place of the cluster's {label}, of which a copy is kept in the working directory")
             }
             Self::Database { label, .. } => format!("as the new database {label}"),
@@ -145,7 +152,7 @@ impl<'a> Destination<'a> {
     pub(super) fn check_safety_copy(&self, connection: &Connection) -> Result<()> {
         if let Self::Database { name, .. } = self
             && let Err(failure) = TemporaryFile::beside(&connect::copy_name(name))
-            && has_content(&connect::open(connection, name, true)?)?
+            && self.has_content(connection)?
         {
             return Err(Failure::new(format!(
                 "nothing was restored, because safety copies go to the working directory: {failure}"

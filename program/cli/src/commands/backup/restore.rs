@@ -327,6 +327,7 @@ impl Run<'_> {
             .iter()
             .map(|choice| Ok(self.fetch(choice, TemporaryFile::new()?)?.close()));
         let files = files.collect::<Result<Vec<_>>>()?;
+        self.forget_other_sources(connection, &destinations)?;
         let replace = || {
             // The hosts remove a later directory with the files, but only if its databases are gone by then.
             if let Some(catalog) = &self.catalog {
@@ -378,11 +379,29 @@ impl Run<'_> {
         if !is_whole || self.options.new_name.is_some() {
             return Ok(None);
         }
-        // The name of an existing database lets the survey recognize go-dqlite, which has no catalog.
+        Ok(self.plan.record_descent(store, self.cluster_id(connection)?))
+    }
+
+    /// Lets the store keep the backups of an earlier restore's data, unless this restore only adds a copy.
+    fn forget_other_sources(&self, connection: &Connection, destinations: &[Destination<'_>]) -> Result<()> {
+        if let ([copy], Some(_)) = (destinations, &self.options.new_name)
+            && !copy.has_content(connection)?
+        {
+            return Ok(());
+        }
+        let forgotten = (self.plan).forget_other_sources(&*self.store, self.cluster_id(connection)?);
+        forgotten.map_err(|failure| Failure {
+            message: format!("nothing was restored, because the record of an earlier restore must go first: {failure}"),
+            ..failure
+        })
+    }
+
+    fn cluster_id(&self, connection: &Connection) -> Result<ClusterId> {
+        // The name of a database lets the survey recognize go-dqlite, which has no catalog.
         let first = self.plan.choices.first().filter(|_| self.catalog.is_none());
-        let existing = first.map(|choice| choice.target.clone());
-        let survey = Remote::new(connection.clone().into(), existing.as_slice()).survey()?;
-        Ok(self.plan.record_descent(store, survey.cluster))
+        let name = first.map(|choice| self.options.new_name.as_ref().unwrap_or(&choice.target).clone());
+        let survey = Remote::new(connection.clone().into(), name.as_slice()).survey()?;
+        Ok(survey.cluster)
     }
 
     /// Returns false if the restore only adds a copy, or replaces databases outside the folder of `run`.
