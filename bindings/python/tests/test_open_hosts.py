@@ -322,6 +322,21 @@ def test_a_lone_node_takes_no_write_and_no_member_before_the_first_host_answers(
     assert first.rows() == third.rows() == ([0, 8] if kind == "lone" else [1, 8])
 
 
+def test_a_moved_node_without_a_cluster_id_waits_too(make_hosts):
+    """go-dqlite's directories have none."""
+    first, second = hosts = make_hosts(2)
+    prepare(hosts, ["lone", "lone"])
+    for path in second.dir.glob("cluster-id*"):
+        path.unlink()
+    second.address = free_address()
+    second.start(hosts, timeout=1)
+    with pytest.raises(Raised, match="has run alone"):
+        second.write(7)
+    first.start(hosts)
+    wait_until(lambda: is_refused(second), 20, second.log.read_text)
+    assert first.rows() == [0]
+
+
 def test_the_host_that_continues_restarts_alone_but_its_clone_waits(make_hosts):
     first, winner, clone = hosts = make_hosts(3)
     prepare(hosts, ["unused", "lone", "empty"])

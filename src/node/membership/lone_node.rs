@@ -90,7 +90,8 @@ pub(crate) fn await_turn(node: &Instance, pause: Pause<'_>) -> Result<()> {
     let must_wait = is_unanimous(node) && hosts.len() > 1 && !identity.has_had_turn(&hosts);
     loop {
         node.check()?;
-        let obstacle = match node.status().and_then(|status| look(node, &status, limit, &slot)) {
+        let status = name_cluster(node).and_then(|()| node.status());
+        let obstacle = match status.and_then(|status| look(node, &status, limit, &slot)) {
             Ok(None) => return Ok(()),
             Ok(Some((_, Some(other)))) if other.is_certain => return Err(other.yield_to(node)),
             Ok(Some(_)) if !must_wait => return Ok(()),
@@ -114,6 +115,20 @@ pub(crate) fn await_turn(node: &Instance, pause: Pause<'_>) -> Result<()> {
         limit = LONG_LOOK;
         pause(obstacle)?;
     }
+}
+
+/// Gives a cluster of one member an id if it has none, as after go-dqlite. The file `cluster-id` shows that a moved node is lone,
+/// and a turn or a refusal is stored with the id.
+fn name_cluster(node: &Instance) -> Result<()> {
+    let (me, identity) = (node.me(), node.callbacks().identity());
+    if identity.id().is_none()
+        && doubt::read(node.dir()).is_none()
+        && matches!(node.members()?.as_slice(), [only] if (only.id, &only.address) == (me.id, &me.address))
+    {
+        // A full disk must not prevent the start. It also prevents a move, so the log still shows that the node is lone.
+        let _ = identity.create(true);
+    }
+    Ok(())
 }
 
 /// Returns the reason to wait, if a host before this one in the list may have a cluster that serves.
@@ -153,7 +168,7 @@ fn listed(node: &Instance) -> Vec<String> {
     node.config().cluster.iter().map(ToString::to_string).collect()
 }
 
-/// The log shows this only until the node changes its address, and a directory of go-dqlite has no `cluster-id`.
+/// The log shows this only until the node changes its address. After that, `cluster-id` does.
 fn is_lone(node: &Instance, status: &Status) -> Result<bool> {
     // That file learns of a second member later than the log, which in turn may have lost it through damage.
     let is_marked = || node.callbacks().identity().is_alone() && doubt::read(node.dir()).is_none();
