@@ -3,7 +3,7 @@
 import errno
 import json
 import subprocess
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
@@ -122,6 +122,30 @@ def test_a_member_stores_no_promotion_that_it_cannot_record(tmp_path, faulty, wh
         (full.dir / "in-doubt").unlink()
         last.wait_for_log(" serves ")
         wait_until(lambda: all_vote(cluster) and voters(full) == 3, WAIT, full.log)
+        insert(cluster.nodes, [0])
+        cluster.settle()
+
+
+@pytest.mark.parametrize("count", [2, 3], ids=["lone leader", "follower"])
+def test_a_member_with_a_full_disk_records_a_new_voter(tmp_path, count):
+    with Cluster(tmp_path, count, node=Server) as cluster:
+        *earlier, last = cluster.nodes
+        full = earlier[-1]
+        full.dir.mkdir(exist_ok=True)
+        subprocess.run(["mount", "-t", "tmpfs", "-o", "size=48m", "dqlitepy-test", full.dir], check=True)
+        for node in earlier:
+            node.serve()
+            node.wait_for_log(" serves ")
+        sql(earlier, "CREATE TABLE t(a)")
+        wait_until(lambda: voters(full) == len(earlier) and len(list(full.dir.glob("open-*"))) >= 3, WAIT, full.log)
+        with pytest.raises(OSError, match="No space left"):
+            (full.dir / "filler").write_bytes(bytes(48 << 20))
+        with ExitStack() as stack:
+            # A block that is freed for a moment could go to another file. These descriptors keep such blocks away for good.
+            for name in "cluster.yaml", "cluster.yaml.copy":
+                stack.enter_context((full.dir / name).open())
+            last.serve()
+            wait_until(lambda: voters(full) == count and all_vote(cluster), WAIT, full.log)
         insert(cluster.nodes, [0])
         cluster.settle()
 

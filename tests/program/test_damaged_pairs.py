@@ -279,6 +279,17 @@ def test_a_member_without_the_evidence_waits_for_the_intact_copy(trial_of):
         assert trial.check_member()
 
 
+@pytest.mark.parametrize("kind", ["missing", "flipped"])
+def test_a_member_without_its_token_restores_a_changed_cluster_id(trial_of, kind):
+    trial = trial_of("packed", 3)
+    trial.damage({".probe": kind})
+    path = trial.dir / "cluster-id"
+    whole = path.read_text()
+    path.write_text(f"{int(whole[0], 16) ^ 1:x}{whole[1:]}")
+    assert trial.check_member()
+    assert path.read_text() == whole
+
+
 @pytest.mark.parametrize("mode", [pytest.param("memory", marks=pytest.mark.long), "packed"])
 def test_the_commands_bring_back_a_member_with_bad_blocks(trial_of, mode):
     trial = trial_of(mode, 3)

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use super::reading::Reading;
 use crate::engine::checksum::checksum;
 use crate::engine::store::failures;
-use crate::raft_log::manifest;
+use crate::raft_log::{Files, manifest};
 
 fn path(dir: &Path, name: &str) -> PathBuf {
     dir.join(format!("{name}.copy"))
@@ -28,10 +28,18 @@ fn encode(name: &str, content: &[u8], token: u32) -> Vec<u8> {
 
 /// Returns the content of the copy of file `name`, without the checksum. None if the copy is missing or invalid.
 pub(super) fn read(dir: &Path, name: &str) -> Option<String> {
+    read_with(dir, name, manifest::token)
+}
+
+/// Like `read`, but does without `.probe`. So the copy is intact, but may be outdated.
+pub(super) fn read_former(dir: &Path, name: &str) -> Option<String> {
+    read_with(dir, name, manifest::former_token)
+}
+
+fn read_with(dir: &Path, name: &str, token: fn(&dyn Files) -> Option<u32>) -> Option<String> {
     let copy = fs::read_to_string(path(dir, name)).ok()?;
     let content = copy.get(..copy.len().checked_sub(9)?)?;
-    (encode(name, content.as_bytes(), manifest::token(&Reading::Strict.of(dir))?) == copy.as_bytes())
-        .then(|| content.to_owned())
+    (encode(name, content.as_bytes(), token(&Reading::Strict.of(dir))?) == copy.as_bytes()).then(|| content.to_owned())
 }
 
 pub(super) fn remove(dir: &Path, name: &str) -> io::Result<()> {
@@ -52,21 +60,27 @@ pub(super) fn reuse(dir: &Path, name: &str, draft: &Path) -> io::Result<fs::File
     Ok(file)
 }
 
+/// The reverse of `reuse`: makes the durably replaced original at `former` the place of the next copy. Its content has no
+/// checksum, so it does not count as one.
+pub(super) fn refill(dir: &Path, name: &str, former: &Path) {
+    if fs::rename(former, path(dir, name)).is_ok() {
+        write_with(dir, name, &mut OpenOptions::new());
+    }
+}
+
 /// Writes a checksummed copy of the file `name`. Errors are only reported, because the original is still usable without a copy. It just
 /// cannot be verified.
 pub(super) fn write(dir: &Path, name: &str) {
+    write_with(dir, name, OpenOptions::new().create(true).truncate(true).mode(0o600));
+}
+
+fn write_with(dir: &Path, name: &str, options: &mut OpenOptions) {
     let original = || fs::read(dir.join(name)).ok();
     let (Some(token), Some(content)) = (manifest::token(&Reading::Strict.of(dir)), original()) else {
         return;
     };
-    let mut options = OpenOptions::new();
-    let file = options
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(path(dir, name));
-    let written = file.and_then(|mut file| file.write_all(&encode(name, &content, token)));
+    let (file, copy) = (options.write(true).open(path(dir, name)), encode(name, &content, token));
+    let written = file.and_then(|mut file| file.write_all(&copy).and_then(|()| file.set_len(copy.len() as u64)));
     let written = written.inspect_err(|error| failures::report(dir, "copying", name, error));
     // Another thread may have replaced the original meanwhile.
     if written.is_err() || original() != Some(content) {

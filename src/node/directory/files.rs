@@ -454,7 +454,9 @@ pub(super) fn read_checked(dir: &Path, name: &str) -> Result<Option<String>> {
 /// Returns the content with which to restore the file `name` from its checksummed copy, if the file is missing or differs from
 /// that copy. Returns None if the change looks deliberate.
 fn replacement(dir: &Path, name: &str) -> Option<String> {
-    let copy = copies::read(dir, name)?;
+    let Some(copy) = copies::read(dir, name) else {
+        return flipped_identity(dir, name);
+    };
     let found = match fs::read(dir.join(name)) {
         // The operator deletes `REPLACED` to undo a mistaken recovery.
         Err(error) if error.kind() == ErrorKind::NotFound => return (name != REPLACED).then_some(copy),
@@ -473,6 +475,15 @@ fn replacement(dir: &Path, name: &str) -> Option<String> {
             (Ok([me]), Ok([before])) if me.id != before.id && is_member(me)
         );
     (!is_other_member).then_some(copy)
+}
+
+/// Returns the former content of a `cluster-id` in which one byte has changed while `.probe` is lost. That id would isolate the
+/// member. No program makes such a change, whereas go-dqlite does change single bytes of the other files.
+fn flipped_identity(dir: &Path, name: &str) -> Option<String> {
+    let copy = (name == CLUSTER_ID).then(|| copies::read_former(dir, name))??;
+    let found = fs::read(dir.join(name)).ok()?;
+    let changes = found.iter().zip(copy.bytes()).filter(|(now, then)| **now != *then);
+    (found.len() == copy.len() && changes.count() == 1).then_some(copy)
 }
 
 /// Compares each file named in `COPIED` with its checksummed backup copy. Returns (file name, content of the copy) for each file
@@ -528,7 +539,7 @@ fn put(dir: &Path, name: &str, text: &str) -> Result<()> {
     static NUMBER: AtomicU64 = AtomicU64::new(0);
     let path = dir.join(name);
     // Two threads may be writing the same file; each with a draft of its own, the last one wins.
-    let temporary = dir.join(draft(name, NUMBER.fetch_add(1, Ordering::Relaxed)));
+    let [temporary, former] = [(); 2].map(|()| dir.join(draft(name, NUMBER.fetch_add(1, Ordering::Relaxed))));
     let write = || {
         let mut file = OpenOptions::new()
             .write(true)
@@ -539,7 +550,9 @@ fn put(dir: &Path, name: &str, text: &str) -> Result<()> {
         let mut written = file.write_all(text.as_bytes());
         // While a file is restored from its copy, that copy is the only one.
         let is_copy_outdated = copies::read(dir, name).as_deref() != Some(text);
-        // A member with a full disk must still record a new voter, or it could store no further entry.
+        // A member with a full disk must still record a new voter, or it could store no further entry. So the file and its
+        // copy exchange their blocks. One that is freed even for a moment could go to another file.
+        let mut keeps_former = false;
         if is_copy_outdated
             && written.as_ref().is_err_and(is_lack_of_room)
             && let Ok(reused) = copies::reuse(dir, name, &temporary)
@@ -547,6 +560,9 @@ fn put(dir: &Path, name: &str, text: &str) -> Result<()> {
             file = reused;
             written = file.write_all(text.as_bytes());
             file.set_len(text.len() as u64)?;
+            // A backup may have linked the file, and must not see it overwritten.
+            keeps_former = fs::symlink_metadata(&path).is_ok_and(|it| it.is_file() && it.nlink() == 1)
+                && fs::hard_link(&path, &former).is_ok();
         }
         written?;
         if is_copy_outdated {
@@ -554,13 +570,16 @@ fn put(dir: &Path, name: &str, text: &str) -> Result<()> {
         }
         file.sync_all()?;
         fs::rename(&temporary, &path)?;
-        if COPIED.contains(&name) {
+        if keeps_former {
+            File::open(dir)?.sync_all()?;
+            copies::refill(dir, name, &former);
+        } else if COPIED.contains(&name) {
             copies::write(dir, name);
         }
         Ok(())
     };
     write().map_err(|error: std::io::Error| {
-        let _ = fs::remove_file(&temporary);
+        let _ = [&temporary, &former].map(fs::remove_file);
         failed(dir, "writing", name, &error)
     })
 }

@@ -44,6 +44,11 @@ pub fn token(files: &dyn Files) -> Option<u32> {
     hexadecimal(&files.read(TOKEN).ok()?)
 }
 
+/// Returns the token with which the manifest was written. Another engine may have used the directory since.
+pub fn former_token(files: &dyn Files) -> Option<u32> {
+    token_of_lines(&files.read(MANIFEST).ok()?)
+}
+
 fn hexadecimal(line: &[u8]) -> Option<u32> {
     u32::from_str_radix(str::from_utf8(line).ok()?.strip_suffix('\n')?, 16).ok()
 }
