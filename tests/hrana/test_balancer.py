@@ -24,6 +24,7 @@ pytestmark = [pytest.mark.long, pytest.mark.needs("node")]
 HAPROXY = ROOT / "build/programs/haproxy"
 NGINX = ROOT / "build/programs/nginx"
 WAYS = [("javascript", "statement"), ("javascript", "batch"), *((kind, "transaction") for kind in KINDS)]
+FORWARDED = "http_sql_forwarded_total"
 WHOLE = [1, 2, 3]
 ALLOWED = {"acknowledged": [WHOLE], "failed": [[]], "unknown": [WHOLE, []]}
 
@@ -94,6 +95,7 @@ class Load:
 
     def __init__(self, cluster):
         self.cluster, self.outcomes, self.acknowledged = cluster, {}, dict.fromkeys(WAYS, 0)
+        self.forwarded = 0  # by stopped processes, whose counters are gone
         self.ended, self.hurry, self.futures = threading.Event(), threading.Event(), []
 
     @contextmanager
@@ -142,7 +144,7 @@ class Load:
         for (way, outcome, parts), count in sorted(counts.items()):
             print(f"{way}: {count} {outcome} and {'stored' if parts else 'absent'}")
         print(*Counter(error[-120:] for _, error in self.outcomes.values() if error).most_common(10), sep="\n")
-        assert sum(member.metric("http_sql_forwarded_total") for member in self.cluster.nodes)
+        assert self.forwarded + sum(member.metric(FORWARDED) for member in self.cluster.nodes)
 
 
 @pytest.fixture
@@ -179,6 +181,7 @@ def test_orderly_restarts_cause_no_error(tmp_path, balancer):
             for member in cluster.nodes:
                 cluster.settle()
                 load.wait_for_writes()
+                load.forwarded += member.metric(FORWARDED)
                 assert member.stop() == 0
                 member.start()
         load.check()
