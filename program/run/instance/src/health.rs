@@ -21,6 +21,8 @@ pub struct Health {
     failed: Option<(Duration, Duration)>,
     /// How much of that time the cluster has held the program up, and until when.
     excused: (Duration, Duration),
+    /// The cluster was still holding it up then.
+    was_held: bool,
 }
 
 impl Health {
@@ -30,7 +32,7 @@ impl Health {
             (self.passed, self.failed) = (extended(self.passed), None);
         } else if self.passed.is_some() {
             if self.failed.is_none() {
-                self.excused = (Duration::ZERO, now);
+                (self.excused, self.was_held) = ((Duration::ZERO, now), false);
             }
             self.failed = extended(self.failed);
         }
@@ -39,8 +41,12 @@ impl Health {
     /// Subtracts a wait for the cluster that has lasted for `held` until `now`. No moment counts twice.
     pub fn excuse(&mut self, held: Duration, now: Duration) {
         let (sum, until) = self.excused;
-        if held >= LONG_WAIT {
-            self.excused = (sum + held.min(now.saturating_sub(until)), now);
+        let (since, is_held) = (now.saturating_sub(until), held >= LONG_WAIT);
+        // The previous wait may have lasted through this check, and have ended before anybody asked.
+        if std::mem::replace(&mut self.was_held, is_held) {
+            self.excused = (sum + since, now);
+        } else if is_held {
+            self.excused = (sum + held.min(since), now);
         }
     }
 
@@ -82,9 +88,20 @@ mod tests {
         assert_eq!(restart(|_| 900), Some(5));
         assert_eq!(
             restart(|at| if (2..=22).contains(&at) { (at - 2) * 1000 } else { 0 }),
-            Some(25)
+            Some(26)
         );
         assert_eq!(restart(|at| at * 1000), None);
+    }
+
+    #[test]
+    fn a_wait_that_ends_just_after_a_check_excuses_it() {
+        let (mut health, seconds) = (Health::default(), Duration::from_secs);
+        health.record(true, seconds(0));
+        for (at, held, has_failed) in [(6, 5, false), (12, 0, false), (18, 0, true)] {
+            health.record(false, seconds(at));
+            health.excuse(seconds(held), seconds(at));
+            assert_eq!(health.has_failed_for(seconds(3)), has_failed);
+        }
     }
 
     #[test]

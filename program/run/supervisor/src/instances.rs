@@ -401,7 +401,11 @@ impl Instances<'_> {
         let barrier = self.folder.barrier();
         Periodic::start("run-check", CHECK_PAUSES[0], move || {
             let (result, before) = (check.run(), lock(&health).condition());
-            let held = (result.is_err() && before == Condition::Failing).then(|| {
+            if result.is_err() && before == Condition::Passing {
+                // Balancers must not wait for the cluster's answer.
+                lock(&health).record(false, clock::now());
+            }
+            let held = (result.is_err() && before != Condition::Starting).then(|| {
                 member
                     .longest_commit()
                     .max(barrier.as_ref().map(|it| it.longest_wait()).unwrap_or_default())
