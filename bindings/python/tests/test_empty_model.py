@@ -99,9 +99,12 @@ class Round:
         [(seen,)] = await self.execute(self.dice.choice(READS), elsewhere=reads)
         await self.disturb()
         if self.is_taken and not updates and not (fails and reads) and self.dice.random() < 0.5:
-            with suppress(db.TransactionLostError):  # a stranger is told first
-                await self.execute("UPDATE t SET a = a", elsewhere=True)
-            await self.driver.call(lambda it: it.rollback(), elsewhere=True)
+            if self.dice.random() < 0.5:
+                await self.execute("ROLLBACK", elsewhere=True)
+            else:
+                with suppress(db.TransactionLostError):  # a stranger is told first
+                    await self.execute("UPDATE t SET a = a", elsewhere=True)
+                await self.driver.call(lambda it: it.rollback(), elsewhere=True)
         try:
             await self.execute(f"UPDATE t SET a = {seen + 1}", elsewhere=updates)
         except db.TransactionLostError:

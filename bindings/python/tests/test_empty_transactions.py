@@ -127,6 +127,39 @@ def test_the_leader_ends_it_for_another_connection(node, database, other, pool, 
     assert stored(other) == ([1, 2, 4] if has_read else [1, 2, 3, 4])
 
 
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("ender", ["leader", "thread"])
+@pytest.mark.parametrize(("verb", "ending"), [("INSERT", "ROLLBACK"), ("INSERT", "COMMIT"), ("INSERT OR FAIL", "ROLLBACK")])
+def test_a_statement_still_ends_it_after_its_loss(
+    node, database, connection, other, run, *, monkeypatch, verb, ending, ender, is_async
+):
+    async def work(it):
+        async def call(function, *arguments):
+            return await function(*arguments) if is_async else function(*arguments)
+
+        with pytest.raises(db.IntegrityError):
+            await call(it.execute, f"{verb} INTO t VALUES (9), (NULL)")
+        if ender == "leader":
+            with db.Client([node.address]) as client:
+                (holder,) = (
+                    it for it in client.sessions().sessions if it.write_lock_ms is not None and it.database == database
+                )
+                client.end_session(holder.id)
+        else:
+            request = (it.run_transaction, lambda it: it.execute("DELETE FROM t"))
+            await (asyncio.create_task(call(*request)) if is_async else asyncio.to_thread(*request))
+        await call(it.execute, ending)
+        with pytest.raises(db.OperationalError, match="no transaction is active"):
+            await call(it.execute, ending)
+        await call(it.execute, INSERT, [1])
+        await call(it.commit)
+
+    set_grace(monkeypatch, 0)
+    monkeypatch.setattr(empty, "_SURELY_ALIVE_S", 0)
+    run(work) if is_async else asyncio.run(work(connection))
+    assert stored(other) == [1]
+
+
 @pytest.mark.parametrize("trickle", ["reads", "temporary", "execute", pytest.param("executemany", marks=pytest.mark.long)])
 def test_later_requests_do_not_keep_it_for_ever(node, database, other, pool, trickle):
     def request():

@@ -417,7 +417,7 @@ class Shop:
             if self.may_have_temporary or MAKE_SCRATCH in description:
                 result_of(self.ours, lambda side: run_statement(side, STATE, ()))  # their loss is reported once
         self.may_have_temporary = has_new_table
-        if description[:1] == ("foreign_keys",):
+        if description[:1] in (("foreign_keys",), ("factories",)):
             self.compare(description, step, other)  # a failed request may count or not
         self.compare("rollback", roll_back, other)
 

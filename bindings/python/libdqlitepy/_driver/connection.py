@@ -18,7 +18,7 @@ from libdqlitepy._driver.unsupported import explain_unsupported
 from libdqlitepy._library import check, lib, text
 from libdqlitepy._sql.inquiries import Orphans
 from libdqlitepy._sql.porting import UNPROTECTED_READ, CommitWatch, ForeignKeysWatch, warn
-from libdqlitepy._sql.statement import TEMPORARY, Cache, Statement
+from libdqlitepy._sql.statement import TEMPORARY, Cache, Statement, ending_of
 from libdqlitepy._turns.grants import AnyLease, Grant, PoolName
 from libdqlitepy._turns.line import Turns
 from libdqlitepy._turns.membership import entered
@@ -226,8 +226,12 @@ class BaseConnection:
         """Returns the mode of the transaction that has to begin before a statement, if any."""
         kind, turns = statement.kind, self._turns
         turns.wants_lock, turns.empty.attempt = kind.begins, None
+        ending = turns.empty.members and turns.empty.is_lost() and not self._in_transaction and ending_of(statement.sql)
         if turns.running:
             turns.note_statement(statement, self._session)
+        if ending:
+            turns.forget_losses()
+            return "DEFERRED"  # it stands in for the empty transaction that the driver has ended
         if self._keys_watch.difference and (kind.changes or kind.verb == "DROP"):
             self._watch_keys(statement.sql)
         if not kind.begins or self._autocommit or self._in_transaction:

@@ -76,6 +76,9 @@ class EmptyTransaction:
         own = (self._connection, callers.task_or_thread())
         return {member: hold for member in own if (hold := self.members.get(member)) and hold.is_lost}
 
+    def is_lost(self) -> bool:
+        return bool(self._losses())
+
     def note_fresh_start(self) -> None:
         """The caller no longer relies on a lock that it has lost."""
         for member in self._losses():

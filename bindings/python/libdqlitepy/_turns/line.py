@@ -6,7 +6,7 @@ from itertools import chain
 
 from libdqlitepy import _steps, _turns, errors
 from libdqlitepy._sql.porting import warn
-from libdqlitepy._sql.statement import kind_of
+from libdqlitepy._sql.statement import ending_of, kind_of
 from libdqlitepy._turns import blocks, levels, messages, rules
 from libdqlitepy._turns.membership import continued
 from libdqlitepy._turns.ownership import Ownership
@@ -40,7 +40,8 @@ class Turns(Ownership):
         self, scope: Scope, named: Level | None, purpose: Purpose, sql: object, *, timeout: float, since: float
     ) -> Call:
         """`sql` is the statement of an execute(), and then decides the purpose."""
-        if self.untold and purpose != "rollback":
+        ends_losses = bool(self.untold or self.empty.members) and isinstance(sql, str) and ending_of(sql) == "ROLLBACK"
+        if self.untold and purpose != "rollback" and not ends_losses:
             self.tell_loss()
         if isinstance(sql, str):
             purpose = rules.purpose_of(sql, scope.live())
@@ -48,6 +49,7 @@ class Turns(Ownership):
             while (live := scope.live()).snapshot and not live.is_lost:
                 scope = live.parent or self.outside
         call = Call(scope, self.scopes.origin(), named, purpose, timeout=timeout, since=since)
+        call.ends_losses = ends_losses
         if self.empty.members and isinstance(sql, str) and not self.has_own_transaction(scope.live()):
             kind = kind_of(sql)
             if kind.reads or (kind.verb == "PRAGMA" and not kind.writes):

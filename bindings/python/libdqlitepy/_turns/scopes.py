@@ -96,6 +96,7 @@ class Call:
     """A call that may have to wait. `named` is the level of the `tx` on which it was made."""
 
     is_locked_out = False  # whether another's change or transaction has the connection's lock
+    ends_losses = False  # whether it is the statement ROLLBACK after a failed first write
 
     def __init__(
         self, scope: Scope, origin: Scope, named: Level | None, purpose: Purpose, *, timeout: float, since: float
