@@ -61,8 +61,8 @@ class Tasks(Threads):
 
 
 class Round:
-    def __init__(self, driver, dice, count):
-        self.driver, self.dice, self.count = driver, dice, count
+    def __init__(self, driver, dice, outsider, count):
+        self.driver, self.dice, self.outsider, self.count = driver, dice, outsider, count
         self.is_taken, self.steps = False, []
 
     async def execute(self, sql, *, elsewhere):
@@ -81,9 +81,15 @@ class Round:
 
     async def disturb(self):
         while self.dice.random() < 0.5:
-            form = self.dice.choice(["transaction", "run_transaction", "read"])
+            form = self.dice.choice(["transaction", "run_transaction", "read"] + ["outsider"] * (6 if self.outsider else 0))
             if form == "read":
                 assert await self.execute(READS[0], elsewhere=True) == [(self.count,)]
+            elif form == "outsider":
+                self.is_taken, self.count = True, self.count + 1
+                self.steps.append(form)
+                transaction = self.driver.shared._turns.empty
+                transaction.announced_at = max(transaction.announced_at - 2, 0)  # the leader would wait that long
+                self.outsider(f"BEGIN; {RAISE}; PRAGMA user_version = {self.count}; COMMIT")
             elif self.dice.random() < 0.3:
                 with pytest.raises(db.IntegrityError):
                     await self.transact(form, "INSERT OR ROLLBACK INTO t VALUES (NULL)")
@@ -91,12 +97,26 @@ class Round:
                 self.count += 1
                 await self.transact(form, f"{RAISE}; PRAGMA user_version = {self.count}")
 
+    async def commit_what_was_undone(self):
+        change = self.dice.choice([RAISE, "CREATE TABLE undone (a)"])
+        with suppress(db.TransactionLostError):  # somebody has read
+            await self.execute(change, elsewhere=True)
+            with pytest.raises(db.IntegrityError):
+                await self.execute("INSERT OR ROLLBACK INTO t VALUES (NULL)", elsewhere=True)
+            with pytest.raises(db.OperationalError):
+                await self.execute("COMMIT", elsewhere=False)
+        await self.driver.call(lambda it: it.rollback(), elsewhere=False)
+        return "undone"
+
     async def play(self):
         fails, reads, updates = (self.dice.random() < 0.5 for _ in range(3))  # whether a helper does that
         with pytest.raises(db.IntegrityError):
             await self.execute("INSERT INTO t VALUES (NULL)", elsewhere=fails)
         await self.disturb()
-        [(seen,)] = await self.execute(self.dice.choice(READS), elsewhere=reads)
+        if self.dice.random() < 0.2:
+            return await self.commit_what_was_undone()
+        # The value of changes() is lost with the session.
+        [(seen,)] = await self.execute(self.dice.choice(READS[::2] if self.outsider else READS), elsewhere=reads)
         await self.disturb()
         if self.is_taken and not updates and not (fails and reads) and self.dice.random() < 0.5:
             if self.dice.random() < 0.5:
@@ -117,15 +137,24 @@ class Round:
         return "stored"
 
 
+@pytest.mark.parametrize("has_outsider", [False, True])
 @pytest.mark.parametrize("driver", [Threads, Tasks])
-def test_no_update_is_lost(connection, other, run, monkeypatch, driver):
+def test_no_update_is_lost(node, database, connection, other, run, *, monkeypatch, driver, has_outsider):
+    def outsider(script):
+        """Another connection writes, for which the leader ends the holder's session."""
+        with db.Client([node.address]) as client:
+            for session in client.sessions().sessions:
+                if session.write_lock_ms is not None and session.database == database:
+                    client.end_session(session.id)
+        other.executescript(script)
+
     async def work(shared):
         dice, outcomes = random.Random(chosen_seed(1)), Counter()
         for _ in range(ROUNDS):
-            game = Round(driver(shared if driver is Tasks else connection), dice, *stored(other))
+            game = Round(driver(shared if driver is Tasks else connection), dice, has_outsider and outsider, *stored(other))
             outcomes[await game.play()] += 1
             assert stored(other) == [game.count], game.steps
-        assert set(outcomes) == {"stored", "refused"}
+        assert set(outcomes) == {"stored", "refused", "undone"}
 
     for name in ("_GRACE_S", "_GRACE_AFTER_READ_S"):
         monkeypatch.setattr(empty, name, 0)

@@ -160,6 +160,29 @@ def test_a_statement_still_ends_it_after_its_loss(
     assert stored(other) == [1]
 
 
+@pytest.mark.parametrize("loss", ["kept rows", "generator"])
+def test_the_statement_rollback_ends_a_loss_as_the_method_does(connection, other, pool, monkeypatch, loss):
+    def requests():
+        with connection.transaction():
+            yield from (8, 9)
+
+    set_grace(monkeypatch, 0)
+    if loss == "generator":
+        with pytest.warns(RuntimeWarning, match="generator has ended early"), closing(requests()) as numbers:
+            connection.execute(INSERT, [next(numbers)])
+    else:
+        with pytest.raises(db.IntegrityError):
+            connection.execute("INSERT OR FAIL INTO t VALUES (9), (NULL)")
+        pool.submit(connection.run_transaction, lambda it: it.execute("DELETE FROM t")).result()
+        with pytest.raises(db.OperationalError):
+            pool.submit(connection.execute, INSERT, [7]).result()
+        pool.submit(connection.execute, INSERT, [7]).result()
+    connection.execute("ROLLBACK")
+    connection.execute(INSERT, [1])
+    connection.commit()
+    assert stored(other) == [1]
+
+
 @pytest.mark.parametrize("trickle", ["reads", "temporary", "execute", pytest.param("executemany", marks=pytest.mark.long)])
 def test_later_requests_do_not_keep_it_for_ever(node, database, other, pool, trickle):
     def request():

@@ -226,12 +226,14 @@ class BaseConnection:
         """Returns the mode of the transaction that has to begin before a statement, if any."""
         kind, turns = statement.kind, self._turns
         turns.wants_lock, turns.empty.attempt = kind.begins, None
-        ending = turns.empty.members and turns.empty.is_lost() and not self._in_transaction and ending_of(statement.sql)
+        ending = (turns.untold or turns.empty.members) and ending_of(statement.sql)
+        stands_in = ending and not self._in_transaction and turns.is_loss_pending(ending)
         if turns.running:
             turns.note_statement(statement, self._session)
-        if ending:
+        if stands_in or ending == "ROLLBACK":
             turns.forget_losses()
-            return "DEFERRED"  # it stands in for the empty transaction that the driver has ended
+        if stands_in:
+            return "DEFERRED"  # for the transaction that the driver has ended
         if self._keys_watch.difference and (kind.changes or kind.verb == "DROP"):
             self._watch_keys(statement.sql)
         if not kind.begins or self._autocommit or self._in_transaction:

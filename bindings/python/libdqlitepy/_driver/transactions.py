@@ -30,7 +30,7 @@ class Transactions(Session):
             yield from self._surely(self._undo_abandoned)
         while (verdict := self._turns.ask(call, in_transaction=self._in_transaction)) in (END, PROBE):
             if verdict is END or not (yield from self._announce_empty(forbids_replay=call.purpose in ("read", "call"))):
-                yield from self._end_empty()
+                yield from self._end_empty(tells=not call.ends_losses)
         return verdict
 
     # -- transaction()
@@ -275,7 +275,7 @@ class Transactions(Session):
         return True
 
     @procedure
-    def _end_empty(self) -> Steps[None]:
+    def _end_empty(self, *, tells: bool = True) -> Steps[None]:
         turns, empty = self._turns, self._turns.empty
 
         @procedure
@@ -291,4 +291,5 @@ class Transactions(Session):
                 empty.finish(in_transaction=_steps.in_transaction(self._session) == 1)
 
         yield from self._surely(end)
-        turns.tell_loss()
+        if tells:
+            turns.tell_loss()

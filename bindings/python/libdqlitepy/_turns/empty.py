@@ -33,6 +33,7 @@ class Hold:
     """The write lock of one empty transaction."""
 
     is_lost = has_read = has_read_under_lock = False
+    is_followed = False  # by a change, so that a later COMMIT no longer means this transaction
     has_lost_rows = False  # that FAIL may have kept
 
 
@@ -77,7 +78,7 @@ class EmptyTransaction:
         return {member: hold for member in own if (hold := self.members.get(member)) and hold.is_lost}
 
     def is_lost(self) -> bool:
-        return bool(self._losses())
+        return any(not hold.is_followed for hold in self._losses().values())
 
     def note_fresh_start(self) -> None:
         """The caller no longer relies on a lock that it has lost."""
@@ -100,6 +101,7 @@ class EmptyTransaction:
         losses = self._losses()
         for hold in losses.values():
             self._refuse(hold, has_read=hold.has_read)
+            hold.is_followed = True
         if losses and statement and statement.kind.changes:  # others may leave later reads without a transaction
             self.note_fresh_start()
             if statement.kind.verb == "UPDATE":

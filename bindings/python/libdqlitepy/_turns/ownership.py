@@ -126,6 +126,10 @@ class Ownership:
             for writer in self.writers.copy():
                 writer.is_lost |= writer not in (self.running, self.outside)
 
+    def is_loss_pending(self, ending: str) -> bool:
+        """Whether this COMMIT or ROLLBACK means a transaction that the driver has ended. Lost changes allow only the second."""
+        return self.empty.is_lost() or (ending == "ROLLBACK" and callers.task_or_thread() in self.untold)
+
     def forget_losses(self) -> None:
         """For a caller that rolls back anyway."""
         if self.untold or self.empty.members:

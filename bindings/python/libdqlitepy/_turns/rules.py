@@ -52,7 +52,7 @@ def decide(turns: Ownership, call: Call, *, in_transaction: bool, is_behind: boo
     verdict = _TABLE[_situation(turns, owner, call, in_transaction)][_PURPOSES.index(purpose)]
     if verdict in (FAIL, SKIP, SPARE):
         return verdict
-    if verdict is PROBE and (call.ends_losses or not turns.empty.may_have_expired()):
+    if verdict is PROBE and not turns.empty.may_have_expired():
         verdict = RUN
     if purpose == "rollback" and owner and blocks.has_nothing_to_end(turns, call, in_transaction):
         return SKIP  # a takeover would only destroy the owner's work
