@@ -36,6 +36,13 @@ def add():
     return last
 
 
+def is_sick():
+    with suppress(FileNotFoundError):
+        (switches / "sick once").unlink()
+        return True
+    return (switches / "sick").exists()
+
+
 def upload(name):
     (folder / name).write_bytes((switches / "upload").read_bytes())
 
@@ -63,7 +70,7 @@ while True:
     with suppress(OSError, IndexError), listener.accept()[0] as client:
         command = COMMANDS.get(client.recv(4096).decode().split()[1], str)
         try:
-            status, text = 503 if (switches / "sick").exists() else 200, command()
+            status, text = 503 if is_sick() else 200, command()
         except (OSError, sqlite3.Error) as error:
             status, text = 500, error
         client.sendall(f"HTTP/1.0 {status} -\r\n\r\n{text}".encode())

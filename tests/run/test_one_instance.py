@@ -162,6 +162,16 @@ def test_restarts_keep_the_node_and_spare_a_migration(host):
     assert host.stop() == 0 and host.log().count(" serves ") == 1
 
 
+@pytest.mark.long
+def test_the_wait_for_a_frozen_follower_does_not_prolong_a_failed_check(hosts):
+    cluster, first, others = three(hosts, *ENDLESS, "--check-timeout", "1s")
+    wait_for_leader(first)
+    with frozen(others[0].worker.process.pid):
+        switch(first, "sick once").touch()
+        wait_until(lambda: first.log().count("passes its check") == 2, 30, "the next check that passes")
+    assert len(events(cluster)) == 1 and not events(cluster, "term")
+
+
 @pytest.mark.parametrize("fault", ["dead", pytest.param("stuck", marks=pytest.mark.long)])
 def test_programs_on_all_hosts_start_one_after_the_other(hosts, fault):
     cluster = hosts(3)

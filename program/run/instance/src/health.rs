@@ -1,5 +1,6 @@
 //! Judges one start of the program by the results of its checks.
 
+use std::mem::replace;
 use std::time::Duration;
 
 /// A shorter wait for the cluster is ordinary work, and explains no failed check.
@@ -23,6 +24,8 @@ pub struct Health {
     excused: (Duration, Duration),
     /// The cluster was still holding it up then.
     was_held: bool,
+    /// A whole check has been excused without proof.
+    has_guessed: bool,
 }
 
 impl Health {
@@ -32,7 +35,7 @@ impl Health {
             (self.passed, self.failed) = (extended(self.passed), None);
         } else if self.passed.is_some() {
             if self.failed.is_none() {
-                (self.excused, self.was_held) = ((Duration::ZERO, now), false);
+                (self.excused, self.was_held, self.has_guessed) = ((Duration::ZERO, now), false, false);
             }
             self.failed = extended(self.failed);
         }
@@ -42,8 +45,9 @@ impl Health {
     pub fn excuse(&mut self, held: Duration, now: Duration) {
         let (sum, until) = self.excused;
         let (since, is_held) = (now.saturating_sub(until), held >= LONG_WAIT);
-        // The previous wait may have lasted through this check, and have ended before anybody asked.
-        if std::mem::replace(&mut self.was_held, is_held) {
+        let has_ended = replace(&mut self.was_held, is_held) && !(is_held && held >= since);
+        // That wait may have lasted through this check. Only one gets this benefit, or others' waits would protect a hung program.
+        if has_ended && !replace(&mut self.has_guessed, true) {
             self.excused = (sum + since, now);
         } else if is_held {
             self.excused = (sum + held.min(since), now);
@@ -102,6 +106,18 @@ mod tests {
             health.excuse(seconds(held), seconds(at));
             assert_eq!(health.has_failed_for(seconds(3)), has_failed);
         }
+    }
+
+    #[test]
+    fn a_series_of_other_waits_does_not_protect_a_hung_program() {
+        let (mut health, seconds) = (Health::default(), Duration::from_secs);
+        health.record(true, seconds(0));
+        let restart = (0..999).step_by(6).find(|&at| {
+            health.record(false, seconds(at));
+            health.excuse(Duration::from_millis(2500), seconds(at));
+            health.has_failed_for(seconds(30))
+        });
+        assert_eq!(restart, Some(60));
     }
 
     #[test]

@@ -400,19 +400,19 @@ impl Instances<'_> {
         let (member, wake, mut logged) = (self.member.clone(), self.supervisor.waker(), Instant::now());
         let barrier = self.folder.barrier();
         Periodic::start("run-check", CHECK_PAUSES[0], move || {
-            let (result, before) = (check.run(), lock(&health).condition());
+            let (result, before, checked) = (check.run(), lock(&health).condition(), clock::now());
             if result.is_err() && before == Condition::Passing {
                 // Balancers must not wait for the cluster's answer.
-                lock(&health).record(false, clock::now());
+                lock(&health).record(false, checked);
             }
             let held = (result.is_err() && before != Condition::Starting).then(|| {
                 member
                     .longest_commit()
                     .max(barrier.as_ref().map(|it| it.longest_wait()).unwrap_or_default())
             });
-            let (mut health, now) = (lock(&health), clock::now());
-            health.record(result.is_ok(), now);
-            health.excuse(held.unwrap_or_default(), now);
+            let mut health = lock(&health);
+            health.record(result.is_ok(), checked);
+            health.excuse(held.unwrap_or_default(), clock::now());
             if health.condition() != before || (result.is_err() && logged.elapsed() >= REPEAT) {
                 logged = Instant::now();
                 match result {
