@@ -98,6 +98,7 @@ class Round:
                 await self.transact(form, f"{RAISE}; PRAGMA user_version = {self.count}")
 
     async def commit_what_was_undone(self):
+        await self.disturb()
         change = self.dice.choice([RAISE, "CREATE TABLE undone (a)"])
         with suppress(db.TransactionLostError):  # somebody has read
             await self.execute(change, elsewhere=True)
@@ -112,9 +113,10 @@ class Round:
         fails, reads, updates = (self.dice.random() < 0.5 for _ in range(3))  # whether a helper does that
         with pytest.raises(db.IntegrityError):
             await self.execute("INSERT INTO t VALUES (NULL)", elsewhere=fails)
-        await self.disturb()
         if self.dice.random() < 0.2:
             return await self.commit_what_was_undone()
+        if not self.outsider or self.dice.random() < 0.2:  # the next read would notice an outsider
+            await self.disturb()
         # The value of changes() is lost with the session.
         [(seen,)] = await self.execute(self.dice.choice(READS[::2] if self.outsider else READS), elsewhere=reads)
         await self.disturb()
