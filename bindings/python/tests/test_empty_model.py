@@ -99,6 +99,8 @@ class Round:
 
     async def commit_what_was_undone(self):
         await self.disturb()
+        if self.dice.random() < 0.5:
+            await self.driver.call(lambda it: it.rollback(), elsewhere=True)
         change = self.dice.choice([RAISE, "CREATE TABLE undone (a)"])
         with suppress(db.TransactionLostError):  # somebody has read
             await self.execute(change, elsewhere=True)
@@ -127,6 +129,9 @@ class Round:
                 with suppress(db.TransactionLostError):  # a stranger is told first
                     await self.execute("UPDATE t SET a = a", elsewhere=True)
                 await self.driver.call(lambda it: it.rollback(), elsewhere=True)
+        if self.dice.random() < 0.2:
+            with pytest.raises(db.OperationalError, match="syntax"):
+                await self.execute("ROLLBACK mistyped", elsewhere=updates)
         try:
             await self.execute(f"UPDATE t SET a = {seen + 1}", elsewhere=updates)
         except db.TransactionLostError:

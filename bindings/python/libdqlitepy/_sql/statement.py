@@ -26,7 +26,7 @@ _BEGINS = _CHANGES | {"CREATE", "DROP", "ALTER", "REINDEX", "SAVEPOINT"}
 TEMPORARY = re.compile(r"""\b(?:ATTACH\b|TEMP(?:ORARY)?(?:\s*(?:TABLE|VIEW|TRIGGER|--|/\*)|["'`\]]?\s*\.))""", re.IGNORECASE)
 _MAY_END = re.compile("COMMIT|END|ROLLBACK", re.IGNORECASE)
 _TRIGGER = re.compile(r"\bCREATE\s+(?:TEMP\w*\s+)?TRIGGER\b.*?;\s*END\b", re.DOTALL)
-_ENDING = re.compile(r"(?:^|;)\s*(COMMIT|END|ROLLBACK)\b(?![^;]*\bTO\b)")
+_ENDING = re.compile(r"(?:^|;)\s*(COMMIT|END|ROLLBACK)\b(?![^;]*\bTO\b)(?=\s*(?:TRANSACTION\b|;|$))")
 _SETS_VALUE = re.compile(r"=|(?:_version|application_id)\W*\(", re.IGNORECASE)
 _BEGIN_MODES = {None: -1, "DEFERRED": 0, "IMMEDIATE": 1, "EXCLUSIVE": 2}
 _MOST_CACHED, _LONGEST_CACHED = 100, 10_000

@@ -43,6 +43,7 @@ class EmptyTransaction:
         self.members: dict[callers.Caller, Hold] = {}
         """With those of earlier transactions that have yet to learn of their loss. Readers join without any lock."""
         self._connection: callers.Caller = weakref.ref(self)
+        self._given_up = Hold()  # the latest
         self.failed: dict[callers.Caller, None] = {}
         """Those whose changes have failed in the open transaction."""
         self.says_fail = False
@@ -101,7 +102,7 @@ class EmptyTransaction:
         losses = self._losses()
         for hold in losses.values():
             self._refuse(hold, has_read=hold.has_read)
-            hold.is_followed = True
+        self._given_up.is_followed = True  # even if the connection has forgotten it, for its other members
         if losses and statement and statement.kind.changes:  # others may leave later reads without a transaction
             self.note_fresh_start()
             if statement.kind.verb == "UPDATE":
@@ -118,7 +119,7 @@ class EmptyTransaction:
         return _turns.monotonic() > self.announced_at + _SURELY_ALIVE_S
 
     def give_up(self) -> Hold:
-        hold = self.members.setdefault(self._connection, Hold())
+        hold = self._given_up = self.members.setdefault(self._connection, Hold())
         hold.is_lost, hold.has_read_under_lock = True, hold.has_read
         return hold
 
