@@ -102,11 +102,13 @@ def init_on_every_host(site):
 def init_while_the_other_hosts_are_stopped(site):
     for host in site.hosts:
         site.do(host, f"{init()}; systemctl stop dqlitepy")
-    for host in site.hosts:
+    first, second, third = site.hosts
+    for host in (first, second):
         host.sh("systemctl start dqlitepy")
-    _, second, third = site.hosts
+    # The first node that both others refuse ends with an error, and systemd restarts it. That can be any of the three.
+    third.sh("systemctl start dqlitepy || journalctl -u dqlitepy | grep 'no connection is possible with these settings'")
     site.invite(*site.hosts)
-    wait_for_port(third, 9001)
+    eventually(lambda: any(host.sh("ss -Hltn sport = :9001") for host in (first, third)), "another host's node")
     message = site.refused(second, init(), "another secret")
     site.follow(third, site.refused(third, JOIN, "another content"))
     site.follow(second, message, FILE="dqlitepy.invitation")

@@ -153,6 +153,8 @@ def test_three_hosts_from_their_setup_to_a_recovery(lab):
         host.wait_for_boot()
         host.wait_for_unit("ActiveState", "failed")
         assert host.unit("ExecMainStatus") == "78"
+        # The manual requires a present member in the list, and the survivor may be the host that has moved.
+        host.sh(f"sed -i s/10.0.0.2:/{second.ip}:/ /etc/dqlitepy/dqlitepy.toml")
         host.sh(rejoin)
     settle(lab).crash()
     lab.upload()
