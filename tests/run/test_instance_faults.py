@@ -2,9 +2,11 @@
 
 import os
 import random
+import re
 import signal
 import socket
 import subprocess
+import sys
 import time
 from contextlib import contextmanager
 
@@ -14,7 +16,7 @@ from support.program import all_vote, run
 from support.seeds import chosen_seed
 
 from .hosts import plain_database, plain_rows
-from .instances import ENDLESS, SHORT, active, add, events, frozen, get, is_gone, parent, start, switch, three
+from .instances import COUNTER, ENDLESS, SHORT, active, add, events, frozen, get, is_gone, parent, start, switch, three
 from .stopping import kill_together, warden
 
 
@@ -151,6 +153,30 @@ def test_jobs_do_not_hang_with_run(host):
                 said = later.stderr.readline()
                 later.kill()
             assert "does not answer; waiting" in said
+
+
+@pytest.mark.needs("fuse", "strace")
+@pytest.mark.parametrize("has_tls", [False, True])
+def test_run_sends_no_request_to_its_own_mount(host, tmp_path, has_tls):
+    """A process that is killed during such a request never ends, and neither does its mount."""
+    host.http, host.app, secret = free_address(), free_address(), tmp_path / "secret"
+    run("secret", secret)
+    options = (*ENDLESS, "--mount", "--files", "*", "--http", host.http, "--check", f"http://{host.app}/")
+    options += ("--backup", tmp_path / "store", *(("--tls-secret", secret) if has_tls else ()))
+    program = (sys.executable, COUNTER, host.folder, host.app, switch(host, ""))
+    tracing = ("strace", "-Dff", "--seccomp-bpf", "-s", "999", "-ttt", "-e", "%file", "-o", tmp_path / "calls")
+    host.spawn_command(*tracing, PROGRAM, "run", "--address", host.address, "--databases", host.folder, *options, "--", *program)
+    assert add(active([host])) == 1
+    switch(host, "sick once").touch()
+    wait_until(lambda: host.log().count("passes its check") == 2, 30, "a check that passes after a failed one")
+    assert [get(host.http, path)[0] for path in ("/status.json", "/readyz", "/healthz", "/metrics")] == [200] * 4
+    run("status", "--check", host.folder)
+    assert run("run", "--attach", host.folder, "--", "touch", host.folder / "file").returncode == 0
+
+    traces = [tmp_path / f"calls.{thread}" for thread in os.listdir(f"/proc/{host.worker.process.pid}/task")]
+    calls = sorted(line for trace in traces for line in trace.read_text().splitlines())
+    mounted = max(at for at, line in enumerate(calls) if re.search(r'mount\(.*"fuse', line))
+    assert [line for line in calls[mounted + 1 :] if line.partition('"')[2].startswith(str(host.folder))] == []
 
 
 @pytest.mark.long

@@ -24,10 +24,11 @@ pub struct Marker {
 impl Marker {
     /// Returns None if the file is no marker.
     pub fn read(path: &str) -> Option<Result<Self>> {
-        let path = fs::canonicalize(path).ok()?;
-        fs::metadata(&path)
+        // This comes first, because the resolved path of the data directory of `run` may lead into its own mount.
+        fs::metadata(path)
             .ok()
             .filter(|found| found.is_file() && found.len() <= LONGEST)?;
+        let path = fs::canonicalize(path).ok()?;
         Some(match format::parse(&fs::read(&path).ok()?)? {
             Ok(content) => Ok(Self {
                 path,

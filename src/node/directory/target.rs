@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use dqlitepy_common::directory::resolve;
 use parking_lot::Mutex;
 
 use crate::client::{Expected, Identity, Membership, ask_unless_absent, introduce};
@@ -24,8 +25,7 @@ const FRESH: Duration = Duration::from_millis(200);
 /// Returns a client's address list for a data directory, or for a file in the format of cluster.yaml.
 pub(crate) fn list(path: &Path) -> Result<String> {
     // A link leads to the directory. A file of another name may list any cluster.
-    let file = path
-        .canonicalize()
+    let file = resolve(path)
         .ok()
         .filter(|it| it.ends_with("cluster.yaml") || it.ends_with(files::INFO));
     let dir = file.as_deref().and_then(Path::parent).unwrap_or(path);
