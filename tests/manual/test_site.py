@@ -104,7 +104,7 @@ def test_a_browser_searches_the_site_and_needs_no_other_host(tmp_path):
             ("dqlitepy_rows_step", "C function"),
             ("in_transaction", "Connection.in_transaction"),
             ("--backup-keep", "--backup-keep"),
-            ("DQLITEPY_SCRUB_SECONDS", "Environment variables"),
+            ("DQLITEPY_TLS_READER_CA", "Environment variables"),
         ]:
             browser.call("Page.navigate", url=f"{site.as_uri()}/search.html?q={words}")
             browser.wait_for("ul.search li:first-child", result)
