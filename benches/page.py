@@ -55,7 +55,7 @@ def with_machine(page: str) -> str:
     memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 2**30
     kernel = ".".join(platform.release().split(".")[:2])
     return (
-        f"{title}\n\nAll figures come from one run on {processors}, with {memory:.0f} GiB of memory and Linux {kernel}.\n\n{rest}"
+        f"{title}\n\nAll tables come from one run on {processors}, with {memory:.0f} GiB of memory and Linux {kernel}.\n\n{rest}"
     )
 
 
