@@ -30,8 +30,9 @@ def tables(node):
 
 
 def delete(directory, *options):
-    """The running node may create a file meanwhile."""
-    support.wait_until(lambda: subprocess.run(["find", directory, *options, "-delete"], check=False).returncode == 0)
+    """The running node may create a file meanwhile. If it renames one, `find` fails although the directory is gone."""
+    command = ["find", directory, *options, "-delete"]
+    support.wait_until(lambda: subprocess.run(command, check=False).returncode == 0 or not directory.exists())
 
 
 @pytest.mark.parametrize("storage", ["memory", "file"])
