@@ -22,6 +22,7 @@ other, run = shared_connections.other, shared_connections.run  # fixtures
 
 ROUNDS = int(os.environ.get("DQLITEPY_TEST_REQUESTS", "150"))
 READS = ["SELECT a FROM t", "SELECT a + 0 * changes() FROM t", "PRAGMA user_version"]
+MISTAKES = ["mistyped", "TRANSACTION a b", "TRANSACTION 5", "TRANSACTION SELECT", "/*"]
 RAISE = "UPDATE t SET a = a + 1"
 
 
@@ -111,6 +112,18 @@ class Round:
         await self.driver.call(lambda it: it.rollback(), elsewhere=False)
         return "undone"
 
+    async def mistype(self, *, elsewhere):
+        """A statement that does not compile ends nothing, so the program still relies on its lock."""
+        if self.dice.random() < 0.4:
+            sql = f"{self.dice.choice(['ROLLBACK', 'COMMIT', 'END'])} {self.dice.choice(MISTAKES)}"
+            try:
+                await self.execute(sql, elsewhere=elsewhere)
+            except db.OperationalError as error:
+                if "syntax" not in str(error):
+                    raise
+            else:
+                pytest.fail(f"{sql} has passed")
+
     async def play(self):
         fails, reads, updates = (self.dice.random() < 0.5 for _ in range(3))  # whether a helper does that
         with pytest.raises(db.IntegrityError):
@@ -129,10 +142,8 @@ class Round:
                 with suppress(db.TransactionLostError):  # a stranger is told first
                     await self.execute("UPDATE t SET a = a", elsewhere=True)
                 await self.driver.call(lambda it: it.rollback(), elsewhere=True)
-        if self.dice.random() < 0.2:
-            with pytest.raises(db.OperationalError, match="syntax"):
-                await self.execute("ROLLBACK mistyped", elsewhere=updates)
         try:
+            await self.mistype(elsewhere=updates)
             await self.execute(f"UPDATE t SET a = {seen + 1}", elsewhere=updates)
         except db.TransactionLostError:
             assert self.is_taken, self.steps

@@ -18,7 +18,7 @@ from libdqlitepy._driver.unsupported import explain_unsupported
 from libdqlitepy._library import check, lib, text
 from libdqlitepy._sql.inquiries import Orphans
 from libdqlitepy._sql.porting import UNPROTECTED_READ, CommitWatch, ForeignKeysWatch, warn
-from libdqlitepy._sql.statement import TEMPORARY, Cache, Statement, ending_of
+from libdqlitepy._sql.statement import TEMPORARY, Cache, Statement, plain_ending_of
 from libdqlitepy._turns.grants import AnyLease, Grant, PoolName
 from libdqlitepy._turns.line import Turns
 from libdqlitepy._turns.membership import entered
@@ -226,7 +226,7 @@ class BaseConnection:
         """Returns the mode of the transaction that has to begin before a statement, if any."""
         kind, turns = statement.kind, self._turns
         turns.wants_lock, turns.empty.attempt = kind.begins, None
-        ending = (turns.untold or turns.empty.members) and ending_of(statement.sql)
+        ending = (turns.untold or turns.empty.members) and plain_ending_of(statement.sql)
         stands_in = ending and not self._in_transaction and turns.is_loss_pending(ending)
         if turns.running:
             turns.note_statement(statement, self._session)

@@ -27,6 +27,8 @@ TEMPORARY = re.compile(r"""\b(?:ATTACH\b|TEMP(?:ORARY)?(?:\s*(?:TABLE|VIEW|TRIGG
 _MAY_END = re.compile("COMMIT|END|ROLLBACK", re.IGNORECASE)
 _TRIGGER = re.compile(r"\bCREATE\s+(?:TEMP\w*\s+)?TRIGGER\b.*?;\s*END\b", re.DOTALL)
 _ENDING = re.compile(r"(?:^|;)\s*(COMMIT|END|ROLLBACK)\b(?![^;]*\bTO\b)(?=\s*(?:TRANSACTION\b|;|$))")
+_COMMENT = re.compile(r"--[^\n]*|/\*.*?\*/", re.DOTALL)
+_PLAIN_ENDING = re.compile(r"[ \t\r\n]*(COMMIT|END|ROLLBACK)(?:[ \t\r\n]+TRANSACTION)?[ \t\r\n;]*", re.IGNORECASE | re.ASCII)
 _SETS_VALUE = re.compile(r"=|(?:_version|application_id)\W*\(", re.IGNORECASE)
 _BEGIN_MODES = {None: -1, "DEFERRED": 0, "IMMEDIATE": 1, "EXCLUSIVE": 2}
 _MOST_CACHED, _LONGEST_CACHED = 100, 10_000
@@ -91,6 +93,12 @@ def ending_of(script: str) -> str | None:
     bare = _TOKEN.sub(lambda it: " " if it[0][0] in "-/" else " x " if it[0][0] in "'\"`[" else it[0], script)
     found = _ENDING.search(_TRIGGER.sub("x", bare.upper().replace("\ufeff", " ")))  # SQLite skips a byte order mark
     return found[1] if found else None
+
+
+def plain_ending_of(sql: str) -> str | None:
+    """Returns COMMIT, END or ROLLBACK if that is the whole statement, which therefore cannot have a syntax error."""
+    found = kind_of(sql).verb in ("COMMIT", "END", "ROLLBACK") and _PLAIN_ENDING.fullmatch(_COMMENT.sub(" ", sql))
+    return found[1].upper() if found else None
 
 
 def _verb_and_returning(sql: str) -> tuple[str, str, bool]:

@@ -91,11 +91,10 @@ class EmptyTransaction:
             self.note_fresh_start()
             raise errors.OperationalError(messages.ROWS_LOST) if hold.has_lost_rows else lock_lost()
 
-    def note_commit(self) -> None:
+    def check_commit(self) -> None:
         """A query may have written too, through the function of an extension."""
         for hold in self._losses().values():
             self._refuse(hold, has_read=hold.has_read_under_lock)
-        self.note_fresh_start()
 
     def note_change(self, statement: Statement | None = None) -> None:
         """Raises if the change may depend on a lock that is lost."""

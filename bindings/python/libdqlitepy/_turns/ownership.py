@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from libdqlitepy import _steps, _turns, errors
-from libdqlitepy._sql.statement import Statement, ending_of
+from libdqlitepy._sql.statement import Statement, ending_of, plain_ending_of
 from libdqlitepy._turns import callers, messages
 from libdqlitepy._turns.empty import EmptyTransaction
 from libdqlitepy._turns.membership import Membership
@@ -69,7 +69,7 @@ class Ownership:
         if ending == "ROLLBACK" and not isinstance(self.running, Level):
             self.note_rollback()
         elif ending:
-            self.check_commit()
+            self.check_commit(is_certain=bool(plain_ending_of(sql)))
 
     def note_begin(self, session: int) -> None:
         self.empty.note_fresh_start()
@@ -113,13 +113,16 @@ class Ownership:
         self.empty.note_failure(statement)
         return True
 
-    def check_commit(self) -> None:
+    def check_commit(self, *, is_certain: bool = True) -> None:
+        """A statement that may fail to compile is not certain. The program may then continue to rely on its lock."""
         if (scope := self.running) and (scope.has_failed or scope.is_lost):
             raise scope.loss()
         if isinstance(scope, Level) and not scope.is_left:
             raise errors.ProgrammingError(messages.ENDS_ITSELF)
         if self.empty.members and not self.has_own_transaction(scope):
-            self.empty.note_commit()
+            self.empty.check_commit()
+            if is_certain:
+                self.empty.note_fresh_start()
 
     def note_rollback(self) -> None:
         if self.owner:
