@@ -457,6 +457,8 @@ class Cursor(AsyncCursor):
 
     async def executescript(self, script: str) -> Cursor:
         """As executescript() of the connection."""
+        if self.connection._turns.ending_after_failure(script):
+            return await self.execute(script)
         if self._source is not self.connection:
             await self._leave_source()
         await self.connection._in_turn(self._execute_script, script, level=self._level, purpose="change")

@@ -538,6 +538,8 @@ class Cursor(BlockingCursor):
 
     def executescript(self, script: str) -> Cursor:
         """As executescript() of the connection."""
+        if self.connection._turns.ending_after_failure(script):
+            return self.execute(script)
         if self._source is not self.connection:
             self._leave_source()
         self.connection._locked(self._execute_script, (script,), level=self._level, purpose="change")

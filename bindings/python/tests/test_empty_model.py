@@ -23,6 +23,7 @@ other, run = shared_connections.other, shared_connections.run  # fixtures
 ROUNDS = int(os.environ.get("DQLITEPY_TEST_REQUESTS", "150"))
 READS = ["SELECT a FROM t", "SELECT a + 0 * changes() FROM t", "PRAGMA user_version"]
 MISTAKES = ["mistyped", "TRANSACTION a b", "TRANSACTION 5", "TRANSACTION SELECT", "/*"]
+METHODS = ["execute", "executescript"]
 RAISE = "UPDATE t SET a = a + 1"
 
 
@@ -112,10 +113,21 @@ class Round:
         await self.driver.call(lambda it: it.rollback(), elsewhere=False)
         return "undone"
 
+    async def end_at_once(self):
+        """Nobody has read, so each way to end the transaction succeeds."""
+        if self.dice.random() < 0.7:
+            self.count += 1
+            await self.transact("transaction", f"{RAISE}; PRAGMA user_version = {self.count}")
+        sql, method = self.dice.choice(["ROLLBACK", "commit;", "END /* of the request */"]), self.dice.choice(METHODS)
+        self.steps.append((method, sql))
+        await self.driver.call(lambda it: getattr(it, method)(sql), elsewhere=False)
+        assert not self.driver.shared.in_transaction, self.steps
+        return "ended"
+
     async def mistype(self, *, elsewhere):
-        """A statement that does not compile ends nothing, so the program still relies on its lock."""
+        """A statement that does not compile ends and begins nothing, so the program still relies on its lock."""
         if self.dice.random() < 0.4:
-            sql = f"{self.dice.choice(['ROLLBACK', 'COMMIT', 'END'])} {self.dice.choice(MISTAKES)}"
+            sql = f"{self.dice.choice(['ROLLBACK', 'COMMIT', 'END', 'BEGIN'])} {self.dice.choice(MISTAKES)}"
             try:
                 await self.execute(sql, elsewhere=elsewhere)
             except db.OperationalError as error:
@@ -130,6 +142,8 @@ class Round:
             await self.execute("INSERT INTO t VALUES (NULL)", elsewhere=fails)
         if self.dice.random() < 0.2:
             return await self.commit_what_was_undone()
+        if self.dice.random() < 0.15:
+            return await self.end_at_once()
         if not self.outsider or self.dice.random() < 0.2:  # the next read would notice an outsider
             await self.disturb()
         # The value of changes() is lost with the session.
@@ -172,7 +186,7 @@ def test_no_update_is_lost(node, database, connection, other, run, *, monkeypatc
             game = Round(driver(shared if driver is Tasks else connection), dice, has_outsider and outsider, *stored(other))
             outcomes[await game.play()] += 1
             assert stored(other) == [game.count], game.steps
-        assert set(outcomes) == {"stored", "refused", "undone"}
+        assert set(outcomes) == {"stored", "refused", "undone", "ended"}
 
     for name in ("_GRACE_S", "_GRACE_AFTER_READ_S"):
         monkeypatch.setattr(empty, name, 0)

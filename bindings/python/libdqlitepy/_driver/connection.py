@@ -254,6 +254,8 @@ class BaseConnection:
         """Follows a statement that has run, mainly for the warnings about differences from sqlite3."""
         empty, self._turns.wants_lock = self._turns.empty, False
         empty.attempt = empty.needs_row = None
+        if statement.kind.verb == "BEGIN":
+            empty.note_fresh_start()
         if self._expects_open_transaction and statement.kind.reads and not self._autocommit:
             self._has_unprotected_read = not self._in_transaction
         if self._watch:

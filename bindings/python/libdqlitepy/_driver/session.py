@@ -87,6 +87,7 @@ class Session(BaseConnection):
             else:
                 has_begun = yield from self._begin_without_foreign_keys(guard, mode)
             if has_begun:
+                self._turns.empty.note_fresh_start()
                 return self._want_transaction()
 
     @procedure

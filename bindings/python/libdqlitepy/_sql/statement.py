@@ -28,7 +28,8 @@ _MAY_END = re.compile("COMMIT|END|ROLLBACK", re.IGNORECASE)
 _TRIGGER = re.compile(r"\bCREATE\s+(?:TEMP\w*\s+)?TRIGGER\b.*?;\s*END\b", re.DOTALL)
 _ENDING = re.compile(r"(?:^|;)\s*(COMMIT|END|ROLLBACK)\b(?![^;]*\bTO\b)(?=\s*(?:TRANSACTION\b|;|$))")
 _COMMENT = re.compile(r"--[^\n]*|/\*.*?\*/", re.DOTALL)
-_PLAIN_ENDING = re.compile(r"[ \t\r\n]*(COMMIT|END|ROLLBACK)(?:[ \t\r\n]+TRANSACTION)?[ \t\r\n;]*", re.IGNORECASE | re.ASCII)
+_GAP = r"[ \t\r\n]"
+_PLAIN_ENDING = re.compile(rf"(?ai){_GAP}*(COMMIT|END|ROLLBACK)(?:{_GAP}+TRANSACTION)?{_GAP}*(?:;{_GAP}*)?")
 _SETS_VALUE = re.compile(r"=|(?:_version|application_id)\W*\(", re.IGNORECASE)
 _BEGIN_MODES = {None: -1, "DEFERRED": 0, "IMMEDIATE": 1, "EXCLUSIVE": 2}
 _MOST_CACHED, _LONGEST_CACHED = 100, 10_000

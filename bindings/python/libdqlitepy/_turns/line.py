@@ -6,7 +6,7 @@ from itertools import chain
 
 from libdqlitepy import _steps, _turns, errors
 from libdqlitepy._sql.porting import warn
-from libdqlitepy._sql.statement import kind_of, plain_ending_of
+from libdqlitepy._sql.statement import kind_of
 from libdqlitepy._turns import blocks, levels, messages, rules
 from libdqlitepy._turns.membership import continued
 from libdqlitepy._turns.ownership import Ownership
@@ -40,7 +40,7 @@ class Turns(Ownership):
         self, scope: Scope, named: Level | None, purpose: Purpose, sql: object, *, timeout: float, since: float
     ) -> Call:
         """`sql` is the statement of an execute(), and then decides the purpose."""
-        ends_losses = bool(self.untold or self.empty.members) and isinstance(sql, str) and plain_ending_of(sql) == "ROLLBACK"
+        ends_losses = self.ending_after_failure(sql) == "ROLLBACK"
         if self.untold and purpose != "rollback" and not ends_losses:
             self.tell_loss()
         if isinstance(sql, str):

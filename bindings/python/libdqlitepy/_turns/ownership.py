@@ -72,7 +72,6 @@ class Ownership:
             self.check_commit(is_certain=bool(plain_ending_of(sql)))
 
     def note_begin(self, session: int) -> None:
-        self.empty.note_fresh_start()
         self._note_writer(session)
 
     def note_change(self, session: int, statement: Statement | None = None) -> None:
@@ -128,6 +127,10 @@ class Ownership:
         if self.owner:
             for writer in self.writers.copy():
                 writer.is_lost |= writer not in (self.running, self.outside)
+
+    def ending_after_failure(self, sql: object) -> str | None:
+        """Returns the verb of a plain COMMIT, END or ROLLBACK whose transaction the driver may have ended."""
+        return plain_ending_of(sql) if (self.untold or self.empty.members) and isinstance(sql, str) else None
 
     def is_loss_pending(self, ending: str) -> bool:
         """Whether this COMMIT or ROLLBACK means a transaction that the driver has ended. Lost changes allow only the second."""
