@@ -257,9 +257,14 @@ def test_many_readers_stay_within_the_memory_limit(own_member, readers, count, s
     member = own_member.start("--memory-limit-mb=256")
     member.client().ok(execute(f"CREATE TABLE t AS SELECT randomblob({size}) FROM {numbers(count)}"), CLOSE)
 
-    def read(client):
+    def request(client):
         client.sql(begin)
-        return client.post(execute("SELECT * FROM t"), CLOSE).body[:200]
+        start = client.post(execute("SELECT * FROM t"), CLOSE).body[:200]
+        return None if b"try again when other requests have ended" in start else start
+
+    def read(client):
+        """Answers occupy the buffers until they are received, and this process receives them at its own pace."""
+        return wait_until(lambda: request(client), 60, "room in the buffers")
 
     with ThreadPoolExecutor(readers) as pool:
         starts = list(pool.map(read, [member.client(read_only=True) for _ in range(readers)]))
