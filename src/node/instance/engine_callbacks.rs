@@ -692,7 +692,7 @@ fn told(progress: &Progress) -> String {
     /// The largest message, in bytes, that upstream dqlite accepts.
     const OTHERS_TAKE: u64 = 500 << 20;
     let Progress { stage, done, total } = *progress;
-    let megabytes = |bytes: u64| (bytes + 500_000) / 1_000_000;
+    let megabytes = |bytes: u64| bytes.saturating_add(500_000) / 1_000_000;
     let part = format!("{} of {} MB", megabytes(done), megabytes(total));
     match stage {
         Stage::Sending(peer) => format!("node {peer} catches up: {part} of a snapshot are sent"),
