@@ -125,7 +125,11 @@ class Round:
         return "ended"
 
     async def mistype(self, *, elsewhere):
-        """A statement that does not compile ends and begins nothing, so the program still relies on its lock."""
+        """A call that is refused for its text ends and begins nothing, so the program still relies on its lock."""
+        if self.dice.random() < 0.2:
+            self.steps.append(("resume", elsewhere))
+            with pytest.raises(db.ProgrammingError, match="nothing was changed"):
+                await self.driver.call(lambda it: it.resume("damaged"), elsewhere=elsewhere)
         if self.dice.random() < 0.4:
             sql = f"{self.dice.choice(['ROLLBACK', 'COMMIT', 'END', 'BEGIN'])} {self.dice.choice(MISTAKES)}"
             try:

@@ -139,11 +139,15 @@ class Ownership:
     def forget_losses(self) -> None:
         """For a caller that rolls back anyway."""
         if self.untold or self.empty.members:
-            self.untold.pop(callers.task_or_thread(), None)
+            self.forget_untold()
             scope = self.scopes.current()
             # A failed run_transaction may have ceased to be the owner.
             if scope is self.outside or not (self.repeats or isinstance(scope, Level)):
                 self.empty.note_fresh_start()
+
+    def forget_untold(self) -> None:
+        if self.untold:
+            self.untold.pop(callers.task_or_thread(), None)
 
     def tell_loss(self) -> None:
         callers.forget_ended(self.untold)
