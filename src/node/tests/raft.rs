@@ -18,6 +18,7 @@ pub(super) const APPEND_ENTRIES: u64 = 1;
 pub(super) const APPEND_ENTRIES_RESULT: u64 = 2;
 const REQUEST_VOTE: u64 = 3;
 pub(super) const INSTALL_SNAPSHOT: u64 = 5;
+const TIMEOUT_NOW: u64 = 6;
 
 /// Opens a raft connection directly to dqlite's C code. This bypasses the node's listener, which would check the sender.
 pub(crate) fn link(node: &Node, id: u64, address: &str) -> Stream {
@@ -328,6 +329,26 @@ fn a_leader_that_hears_of_a_later_term_leads_in_one_after_that() {
     assert!(began.elapsed() < Duration::from_secs(12), "{:?}", began.elapsed());
     let session = cluster.nodes[0].1.open_session("test.db", Arc::default()).unwrap();
     session.exec("CREATE TABLE t(a)").unwrap();
+}
+
+/// Raft's timers take five minutes here. The test plays a leader that begins a transfer and ends.
+#[test]
+fn a_successor_stands_again_if_the_old_leader_ends_without_voting() {
+    let (_dirs, [successor, other], addresses) =
+        two_voters("unanswered", |config| config.options.network_latency_ms = Some(20_000));
+    other.destroy();
+    let status = || status_of(&successor);
+    let (term, last, last_term) = (status().term + 1, status().last_index, status().last_term);
+    let link = link(&successor, 2, &addresses[1]);
+    let heartbeat = words(&[APPEND_ENTRIES, 40, term, last, last_term, 0, 0]);
+    link.write_all(&heartbeat, soon()).unwrap();
+    wait_until("it follows", || status().leader == 2);
+    let transfer = words(&[TIMEOUT_NOW, 24, term, last, last_term]);
+    link.write_all(&transfer, soon()).unwrap();
+    wait_until("it stands", || status().term == term + 1);
+    drop(link);
+    wait_until("it stands again", || status().term > term + 1);
+    successor.destroy();
 }
 
 /// If a job fails on one of libuv's shared disk I/O threads, only the affected node fails. The test makes a node truncate a
