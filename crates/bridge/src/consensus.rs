@@ -328,9 +328,6 @@ with_rules! {
     fn glue_rules_lose_connection(rules, now: u64) -> Step {
         rules.election.lose_connection(&rules.cluster, now)
     }
-    fn glue_rules_repeat_transfer(rules, now: u64) -> Step {
-        rules.election.repeat_transfer(&rules.cluster, now)
-    }
     fn glue_rules_note_connection(rules, peer: u64) {
         rules.election.note_connection(peer);
     }

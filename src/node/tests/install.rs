@@ -51,7 +51,7 @@ impl Ear {
     }
 
     /// Reads the next message and returns its type and header words. Entries and snapshots are discarded.
-    fn message(&mut self) -> io::Result<(u64, Vec<u64>)> {
+    pub(super) fn message(&mut self) -> io::Result<(u64, Vec<u64>)> {
         let [kind, size] = self.words(2)?[..] else { panic!() };
         let (kind, header) = (u64::from(kind as u16), self.words(size / 8)?);
         let payload = match kind {

@@ -331,23 +331,33 @@ fn a_leader_that_hears_of_a_later_term_leads_in_one_after_that() {
     session.exec("CREATE TABLE t(a)").unwrap();
 }
 
-/// Raft's timers take five minutes here. The test plays a leader that begins a transfer and ends.
+/// Raft's timers take five minutes here. The test plays a leader that begins a transfer and restarts.
 #[test]
-fn a_successor_stands_again_if_the_old_leader_ends_without_voting() {
+fn a_successor_asks_again_if_the_old_leader_returns_without_having_voted() {
     let (_dirs, [successor, other], addresses) =
         two_voters("unanswered", |config| config.options.network_latency_ms = Some(20_000));
     other.destroy();
     let status = || status_of(&successor);
     let (term, last, last_term) = (status().term + 1, status().last_index, status().last_term);
-    let link = link(&successor, 2, &addresses[1]);
+    let listener = TcpListener::bind(&addresses[1]).unwrap();
+    let first = link(&successor, 2, &addresses[1]);
     let heartbeat = words(&[APPEND_ENTRIES, 40, term, last, last_term, 0, 0]);
-    link.write_all(&heartbeat, soon()).unwrap();
+    first.write_all(&heartbeat, soon()).unwrap();
     wait_until("it follows", || status().leader == 2);
     let transfer = words(&[TIMEOUT_NOW, 24, term, last, last_term]);
-    link.write_all(&transfer, soon()).unwrap();
-    wait_until("it stands", || status().term == term + 1);
-    drop(link);
-    wait_until("it stands again", || status().term > term + 1);
+    first.write_all(&transfer, soon()).unwrap();
+    let mut ear = Ear::accept(&listener, 1).unwrap();
+    let mut next_request = || {
+        let messages = std::iter::repeat_with(|| ear.message().unwrap());
+        let mut requests = messages.take(1000).filter(|(kind, _)| *kind == REQUEST_VOTE);
+        let disrupt = 1;
+        requests.find(|(_, header)| header[4] == disrupt).unwrap().1
+    };
+    let request = next_request();
+    assert_eq!(request[..4], [term + 1, 1, last, last_term]);
+    drop(first);
+    let _second = link(&successor, 2, &addresses[1]);
+    assert_eq!(next_request(), request);
     successor.destroy();
 }
 

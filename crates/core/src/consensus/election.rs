@@ -15,7 +15,7 @@ const NEXT_SPREAD_MS: u64 = 120;
 const TRIES_MS: u64 = 15_000;
 /// For so long a message that the old leader sent before its end may still arrive and make this node follow it.
 const LATE_MESSAGE_MS: u64 = 300;
-/// The time that a deposed leader, or the successor in a transfer, has for its election before the next one begins.
+/// The time that a deposed leader has for its own election before its followers stand.
 const HEAD_START_MS: u64 = 300;
 /// The time that a leader has to connect again, unless its host refuses connections.
 const RECONNECT_MS: u64 = 1500;
@@ -161,12 +161,6 @@ impl Election {
             true => self.give_up_leader(cluster, Evidence::Gone, FIRST_PAUSE_MS, now),
             false => self.give_up_leader(cluster, Evidence::Weak, RECONNECT_MS, now),
         }
-    }
-
-    /// The successor in a transfer has lost a member's connection. The votes of the others may still be on their way.
-    pub fn repeat_transfer(&mut self, cluster: &Cluster, now: u64) -> Step {
-        self.note_loss(cluster, 0, Evidence::Gone, now);
-        Step::after(HEAD_START_MS)
     }
 
     /// A member has connected. So it is alive, and its messages are no old ones.
