@@ -278,9 +278,8 @@ class Connection(AsyncConnection, _Shortcuts):
 
     async def resume(self, saved: str) -> None:
         """As resume() of a connection that waits. A cancellation takes effect only afterwards."""
-        self._turns.forget_untold()
-        await shielded(self, lambda: self._in_turn(self._resume, saved))
-        self._turns.forget_losses()  # only now, because a damaged text changes nothing
+        with self._turns.resuming():
+            await shielded(self, lambda: self._in_turn(self._resume, saved))
 
     def transaction(self, *, read_only: bool = False) -> AbstractAsyncContextManager[Transaction]:
         """As transaction() of a connection that waits, in `async with`. The block's tasks belong to it. Since 0.8.0."""

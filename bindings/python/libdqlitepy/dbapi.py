@@ -279,9 +279,8 @@ class Connection(BlockingConnection):
 
     def resume(self, saved: str) -> None:
         """Resets the connection, and continues the one with this `state().saved` as after a lost leader. Since 0.6.0."""
-        self._turns.forget_untold()
-        self._locked(complete, (self._resume, saved))
-        self._turns.forget_losses()  # only now, because a damaged text changes nothing
+        with self._turns.resuming():
+            self._locked(complete, (self._resume, saved))
 
     def transaction(self, *, read_only: bool = False) -> AbstractContextManager[Transaction]:
         """`with db.transaction() as tx:` takes the write lock, and commits at its end or rolls back. Since 0.8.0.

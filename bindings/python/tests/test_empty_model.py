@@ -8,7 +8,8 @@ import os
 import random
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import closing, suppress
+from functools import partial
 
 import pytest
 import shared_connections
@@ -16,9 +17,11 @@ from shared_connections import INSERT, stored
 from support.seeds import chosen_seed
 
 import libdqlitepy as db
+from libdqlitepy import aio
+from libdqlitepy._driver import spares
 from libdqlitepy._turns import empty
 
-other, run = shared_connections.other, shared_connections.run  # fixtures
+other = shared_connections.other  # fixture
 
 ROUNDS = int(os.environ.get("DQLITEPY_TEST_REQUESTS", "150"))
 READS = ["SELECT a FROM t", "SELECT a + 0 * changes() FROM t", "PRAGMA user_version"]
@@ -43,9 +46,9 @@ class Threads:
         return cursor.description and cursor.fetchall()
 
     @staticmethod
-    def transaction(it, work):
-        with it.transaction() as tx:
-            work(tx)
+    def transaction(it, work, **options):
+        with it.transaction(**options) as tx:
+            return work(tx)
 
 
 class Tasks(Threads):
@@ -57,9 +60,9 @@ class Tasks(Threads):
         return it.execute_fetchall(sql)
 
     @staticmethod
-    async def transaction(it, work):
-        async with it.transaction() as tx:
-            await work(tx)
+    async def transaction(it, work, **options):
+        async with it.transaction(**options) as tx:
+            return await work(tx)
 
 
 class Round:
@@ -70,6 +73,16 @@ class Round:
     async def execute(self, sql, *, elsewhere):
         self.steps.append((sql, elsewhere))
         return await self.driver.call(lambda it: self.driver.rows(it, sql), elsewhere=elsewhere)
+
+    async def read(self, sql, *, elsewhere):
+        if self.dice.random() < 0.7:
+            return await self.execute(sql, elsewhere=elsewhere)
+        self.steps.append(("read_only", elsewhere))
+        self.is_taken |= not spares.FOR_SNAPSHOTS  # it then needs the connection's own session
+        return await self.driver.call(
+            lambda it: self.driver.transaction(it, lambda tx: self.driver.rows(tx, READS[0]), read_only=True),
+            elsewhere=elsewhere,
+        )
 
     async def transact(self, form, script):
         def request(it):
@@ -125,7 +138,15 @@ class Round:
         return "ended"
 
     async def mistype(self, *, elsewhere):
-        """A call that is refused for its text ends and begins nothing, so the program still relies on its lock."""
+        """A call that is refused, or that runs nothing, ends and begins nothing. So the program still relies on its lock."""
+        if self.dice.random() < 0.3:
+            verb = self.dice.choice(["ROLLBACK", "COMMIT", "BEGIN"])
+            self.steps.append(("executemany", verb, elsewhere))
+            await self.driver.call(lambda it: it.executemany(verb, []), elsewhere=elsewhere)
+        if self.dice.random() < 0.1:
+            self.steps.append(("begin", elsewhere))
+            with pytest.raises(db.ProgrammingError):
+                await self.driver.call(lambda it: it.begin("mistyped"), elsewhere=elsewhere)
         if self.dice.random() < 0.2:
             self.steps.append(("resume", elsewhere))
             with pytest.raises(db.ProgrammingError, match="nothing was changed"):
@@ -151,7 +172,7 @@ class Round:
         if not self.outsider or self.dice.random() < 0.2:  # the next read would notice an outsider
             await self.disturb()
         # The value of changes() is lost with the session.
-        [(seen,)] = await self.execute(self.dice.choice(READS[::2] if self.outsider else READS), elsewhere=reads)
+        [(seen,)] = await self.read(self.dice.choice(READS[::2] if self.outsider else READS), elsewhere=reads)
         await self.disturb()
         if self.is_taken and not updates and not (fails and reads) and self.dice.random() < 0.5:
             if self.dice.random() < 0.5:
@@ -173,9 +194,18 @@ class Round:
         return "stored"
 
 
+async def connected(work, driver, node, database, **options):
+    if driver is Tasks:
+        async with aio.connect(node, database, **options) as shared:
+            return await work(shared)
+    with closing(db.connect(node, database, **options)) as shared:
+        return await work(shared)
+
+
+@pytest.mark.parametrize("setting", ["plain", "replay", "no spares"])
 @pytest.mark.parametrize("has_outsider", [False, True])
 @pytest.mark.parametrize("driver", [Threads, Tasks])
-def test_no_update_is_lost(node, database, connection, other, run, *, monkeypatch, driver, has_outsider):
+def test_no_update_is_lost(node, database, other, *, monkeypatch, driver, has_outsider, setting):
     def outsider(script):
         """Another connection writes, for which the leader ends the holder's session."""
         with db.Client([node.address]) as client:
@@ -187,12 +217,33 @@ def test_no_update_is_lost(node, database, connection, other, run, *, monkeypatc
     async def work(shared):
         dice, outcomes = random.Random(chosen_seed(1)), Counter()
         for _ in range(ROUNDS):
-            game = Round(driver(shared if driver is Tasks else connection), dice, has_outsider and outsider, *stored(other))
+            game = Round(driver(shared), dice, has_outsider and outsider, *stored(other))
             outcomes[await game.play()] += 1
             assert stored(other) == [game.count], game.steps
         assert set(outcomes) == {"stored", "refused", "undone", "ended"}
 
+    if setting == "no spares":
+        monkeypatch.setattr(spares, "FOR_SNAPSHOTS", 0)
     for name in ("_GRACE_S", "_GRACE_AFTER_READ_S"):
         monkeypatch.setattr(empty, name, 0)
     other.execute(INSERT, [0])
-    run(work)
+    asyncio.run(connected(work, driver, node, database, replay=setting == "replay"))
+
+
+@pytest.mark.parametrize("driver", [Threads, Tasks])
+def test_no_replay_hides_a_lost_lock_after_a_read_only_transaction(node, database, other, driver):
+    """The model's outsider ends the session as an operator does, which rules a replay out."""
+
+    async def work(shared):
+        call = partial(driver(shared).call, elsewhere=False)
+        with pytest.raises(db.IntegrityError):
+            await call(lambda it: it.execute(INSERT, [None]))
+        [(seen,)] = await call(lambda it: driver.transaction(it, lambda tx: driver.rows(tx, READS[0]), read_only=True))
+        with closing(db.connect(node, database, autocommit=True)) as outsider:
+            outsider.execute(RAISE)  # waits until the leader ends the empty transaction
+        with pytest.raises(db.TransactionLostError):
+            await call(lambda it: it.execute(f"UPDATE t SET a = {seen + 1}"))
+
+    other.execute(INSERT, [0])
+    asyncio.run(connected(work, driver, node, database, replay=True))
+    assert stored(other) == [1]

@@ -145,6 +145,28 @@ def test_a_generator_undoes_its_own_changes_without_an_error(connection, other, 
     assert stored(other) == [2]
 
 
+@pytest.mark.parametrize("is_damaged", [False, True])
+def test_only_a_successful_resume_ends_the_loss_of_a_generator(connection, other, is_damaged):
+    def rows():
+        with connection.transaction():
+            yield
+
+    saved = connection.state().saved
+    next(generator := rows())
+    connection.execute(INSERT, [1])
+    with pytest.warns(RuntimeWarning, match="generator"):
+        generator.close()
+    if is_damaged:
+        with pytest.raises(db.ProgrammingError, match="nothing was changed"):
+            connection.resume("damaged")
+        with pytest.raises(db.OperationalError, match="generator"):
+            write(connection.transaction(), 2)
+    else:
+        connection.resume(saved)
+    write(connection.transaction(), 3)
+    assert stored(other) == [3]
+
+
 def test_a_task_learns_that_its_generator_has_undone_its_changes(other, run):
     async def rows(shared):
         async with shared.transaction():
@@ -155,6 +177,8 @@ def test_a_task_learns_that_its_generator_has_undone_its_changes(other, run):
         await write_async(shared.transaction(), 1)
         with pytest.warns(RuntimeWarning, match="generator"):
             await asyncio.ensure_future(generator.aclose())  # as asyncio does after a break
+        with pytest.raises(db.ProgrammingError, match="nothing was changed"):
+            await shared.resume("damaged")
         with pytest.raises(db.OperationalError, match="generator"):
             await write_async(shared.transaction(), 2)
         await asyncio.create_task(write_async(shared.transaction(), 3))

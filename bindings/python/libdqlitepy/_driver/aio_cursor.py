@@ -53,6 +53,9 @@ class AsyncCursor(BaseCursor):
         await self._reset(connection := self.connection)
         if statement := await connection._prepare(sql):
             batch = statement.all_values(sets)  # an iterator may reuse its row
+            if not batch and statement.kind.delimits_transaction():
+                self.rowcount = 0
+                return  # it would count as the beginning or the end of a transaction
             try:
                 await connection._begin_for(statement)
                 statement.add_batch(batch)

@@ -408,8 +408,8 @@ class BlockingConnection(Transactions):
     def _send(self, batch: Batch) -> None:
         if batch.failure:
             raise batch.failure
-        if batch.has_run and not batch.unsent:
-            return  # it would begin a transaction for nothing
+        if not batch.unsent and (batch.has_run or batch.statement.kind.delimits_transaction()):
+            return  # it would begin a transaction for nothing, or count as one's beginning or end
         count, batch.has_run = c_int64(), True
         try:
             batch.statement.add_batch(batch.unsent)

@@ -42,6 +42,8 @@ class Transactions(Session):
     @procedure
     def _enter_level(self, level: Level, outer: Level | None) -> Steps[None]:
         try:
+            if level.read_only and self._turns.empty.is_open:
+                yield from self._turn(self._forbid_replay, level=outer, purpose="read")
             if not (yield from reads.begin_snapshot(self, level, outer)):
                 yield from self._turn(self._begin_level, level, level=outer, purpose="begin")
         except BaseException:
@@ -273,6 +275,12 @@ class Transactions(Session):
             return False
         self._turns.empty.announced_at = _turns.monotonic()
         return True
+
+    @procedure
+    def _forbid_replay(self) -> Steps[None]:
+        """A replay would take the lock again, and could not check the reads on a spare."""
+        if self._turns.empty.is_open and not (yield from self._announce_empty(forbids_replay=True)):
+            yield from self._end_empty()
 
     @procedure
     def _end_empty(self, *, tells: bool = True) -> Steps[None]:

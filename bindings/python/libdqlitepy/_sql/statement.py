@@ -56,6 +56,9 @@ class Kind:
         self.reads = verb in ("SELECT", "VALUES")
         self.writes = self.begins or verb == "ANALYZE" or (verb == "PRAGMA" and bool(_SETS_VALUE.search(sql)))
 
+    def delimits_transaction(self) -> bool:
+        return self.verb in ("BEGIN", "COMMIT", "END", "ROLLBACK")
+
 
 _known_kind = lru_cache(_MOST_CACHED)(Kind)
 

@@ -50,7 +50,7 @@ class Turns(Ownership):
                 scope = live.parent or self.outside
         call = Call(scope, self.scopes.origin(), named, purpose, timeout=timeout, since=since)
         call.ends_losses = ends_losses
-        if self.empty.members and isinstance(sql, str) and not self.has_own_transaction(scope.live()):
+        if self.empty.members and isinstance(sql, str) and self.may_rely_on_lock(scope.live()):
             kind = kind_of(sql)
             if kind.reads or (kind.verb == "PRAGMA" and not kind.writes):
                 self.empty.note_read(call)

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+
 from libdqlitepy import _steps, _turns, errors
 from libdqlitepy._sql.statement import Statement, ending_of, plain_ending_of
 from libdqlitepy._turns import callers, messages
@@ -39,6 +42,10 @@ class Ownership:
     def has_own_transaction(self, scope: Scope | None) -> bool:
         """Whether it is a transaction() or run_transaction, which never continues the transaction of a failed statement."""
         return isinstance(scope, Level) or bool(self.repeats and scope and scope is self.owner)
+
+    def may_rely_on_lock(self, scope: Scope) -> bool:
+        """Whether a later change in the empty transaction may depend on what this scope reads."""
+        return (isinstance(scope, Level) and scope.read_only) or not self.has_own_transaction(scope)
 
     def note_stop(self, scope: Scope | None) -> None:
         """Follows a cancellation or an interrupt, which may have ended the transaction. Others should not get that error."""
@@ -139,15 +146,24 @@ class Ownership:
     def forget_losses(self) -> None:
         """For a caller that rolls back anyway."""
         if self.untold or self.empty.members:
-            self.forget_untold()
+            self.untold.pop(callers.task_or_thread(), None)
             scope = self.scopes.current()
             # A failed run_transaction may have ceased to be the owner.
             if scope is self.outside or not (self.repeats or isinstance(scope, Level)):
                 self.empty.note_fresh_start()
 
-    def forget_untold(self) -> None:
-        if self.untold:
-            self.untold.pop(callers.task_or_thread(), None)
+    @contextmanager
+    def resuming(self) -> Iterator[None]:
+        """Surrounds a resume(), which is told of no loss. It ends the losses only if it succeeds."""
+        caller = callers.task_or_thread()
+        message = self.untold.pop(caller, None)
+        try:
+            yield
+        except BaseException:
+            if message:
+                self.untold[caller] = message
+            raise
+        self.forget_losses()
 
     def tell_loss(self) -> None:
         callers.forget_ended(self.untold)
