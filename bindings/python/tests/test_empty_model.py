@@ -230,15 +230,23 @@ def test_no_update_is_lost(node, database, other, *, monkeypatch, driver, has_ou
     asyncio.run(connected(work, driver, node, database, replay=setting == "replay"))
 
 
-@pytest.mark.parametrize("driver", [Threads, Tasks])
-def test_no_replay_hides_a_lost_lock_after_a_read_only_transaction(node, database, other, driver):
+@pytest.mark.parametrize(("driver", "fails_inside"), [(Threads, False), (Threads, True), (Tasks, False)])
+def test_no_replay_hides_a_lost_lock_after_a_read_only_transaction(node, database, other, driver, fails_inside):
     """The model's outsider ends the session as an operator does, which rules a replay out."""
 
     async def work(shared):
         call = partial(driver(shared).call, elsewhere=False)
-        with pytest.raises(db.IntegrityError):
-            await call(lambda it: it.execute(INSERT, [None]))
-        [(seen,)] = await call(lambda it: driver.transaction(it, lambda tx: driver.rows(tx, READS[0]), read_only=True))
+
+        def read(tx):
+            if fails_inside:
+                with ThreadPoolExecutor(1) as helper, pytest.raises(db.IntegrityError):
+                    helper.submit(shared.execute, INSERT, [None]).result()
+            return driver.rows(tx, READS[0])
+
+        if not fails_inside:
+            with pytest.raises(db.IntegrityError):
+                await call(lambda it: it.execute(INSERT, [None]))
+        [(seen,)] = await call(lambda it: driver.transaction(it, read, read_only=True))
         with closing(db.connect(node, database, autocommit=True)) as outsider:
             outsider.execute(RAISE)  # waits until the leader ends the empty transaction
         with pytest.raises(db.TransactionLostError):

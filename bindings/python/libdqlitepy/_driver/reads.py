@@ -50,6 +50,8 @@ def execute(main: Session, cursor: BaseCursor, sql: str, parameters: Parameters)
 
     snapshot = main._turns.scopes.current(cursor._level).snapshot
     query = None
+    if snapshot:
+        yield from main._forbid_replay()
     if spare := snapshot.spare if snapshot else main._spares.at(main._spares.place_for_statement(), main):
         yield from main._wait(cursor._leave_source())
         # Asking before each single query would double its cost. One that the spare has prepared has passed this check.

@@ -37,6 +37,10 @@ class Session(BaseConnection):
         """Completes a procedure that may run twice, and raises a cancellation or KeyboardInterrupt only afterwards."""
         raise NotImplementedError
 
+    def _forbid_replay(self) -> Steps[None]:
+        """Precedes a read on a spare. A replay of an empty transaction would take its lock again, and not check that read."""
+        raise NotImplementedError
+
     def _sleep(self, seconds: float) -> Pending:
         raise NotImplementedError
 

@@ -42,8 +42,6 @@ class Transactions(Session):
     @procedure
     def _enter_level(self, level: Level, outer: Level | None) -> Steps[None]:
         try:
-            if level.read_only and self._turns.empty.is_open:
-                yield from self._turn(self._forbid_replay, level=outer, purpose="read")
             if not (yield from reads.begin_snapshot(self, level, outer)):
                 yield from self._turn(self._begin_level, level, level=outer, purpose="begin")
         except BaseException:
@@ -268,7 +266,7 @@ class Transactions(Session):
             guard = yield from self._wait(self._ready(self._open(), True))
             if self._turns.empty.is_open:
                 if forbids_replay:
-                    yield from self._wait(self._try_sql(guard, FORBID_REPLAY))
+                    self._turns.empty.may_replay = not (yield from self._wait(self._try_sql(guard, FORBID_REPLAY)))
                 yield from self._wait(self._try_sql(guard, ANNOUNCEMENT))
         except errors.Error:
             self._turns.empty.announced_at = 0.0
@@ -278,9 +276,15 @@ class Transactions(Session):
 
     @procedure
     def _forbid_replay(self) -> Steps[None]:
-        """A replay would take the lock again, and could not check the reads on a spare."""
-        if self._turns.empty.is_open and not (yield from self._announce_empty(forbids_replay=True)):
-            yield from self._end_empty()
+        empty = self._turns.empty
+
+        @procedure
+        def forbid() -> Steps[None]:
+            if empty.is_open and not (yield from self._announce_empty(forbids_replay=True)):
+                yield from self._end_empty(tells=False)
+
+        if empty.is_open and empty.may_replay:
+            yield from self._turn(self._surely, forbid, purpose="fetch")
 
     @procedure
     def _end_empty(self, *, tells: bool = True) -> Steps[None]:

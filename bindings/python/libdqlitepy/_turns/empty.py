@@ -39,7 +39,7 @@ class Hold:
 
 class EmptyTransaction:
     def __init__(self) -> None:
-        self.is_open = False
+        self.is_open = self.may_replay = False
         self.members: dict[callers.Caller, Hold] = {}
         """With those of earlier transactions that have yet to learn of their loss. Readers join without any lock."""
         self._connection: callers.Caller = weakref.ref(self)
@@ -61,6 +61,7 @@ class EmptyTransaction:
             hold = self.members[self._connection] = Hold()
         self.members[caller] = hold
         self.says_fail |= says_fail(statement.sql)
+        self.may_replay = True
         self._failed_at, self._grace = _turns.monotonic(), _GRACE_S
         self.is_open = self.attempt is statement  # unless a nested call has come between
 
