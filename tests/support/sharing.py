@@ -6,6 +6,7 @@ import contextlib
 import json
 import os
 import re
+import select
 import signal
 import socket
 import subprocess
@@ -91,11 +92,19 @@ class Interpreter:
 
         wait_until(has_stopped)
 
+    def has_ended(self) -> bool:
+        if self.process:
+            return self.process.poll() is not None
+        poller = select.poll()
+        poller.register(self.channel, select.POLLHUP)
+        return bool(poller.poll(0))
+
     def kill(self) -> None:
         """Afterwards none of its threads runs, but the kernel may still be closing its other descriptors."""
         self.family.remove(self)
         with self.channel, contextlib.suppress(ProcessLookupError, ConnectionResetError):
-            os.kill(self.pid, signal.SIGKILL)
+            if not self.has_ended():  # otherwise another process may have its pid
+                os.kill(self.pid, signal.SIGKILL)
             while self.channel.recv(1 << 18):
                 pass
         if self.process:
