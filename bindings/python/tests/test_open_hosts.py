@@ -1,9 +1,11 @@
 """Several hosts that use `open`: lone nodes that get one list, a host that leaves, and what their starts log."""
 
+import fcntl
 import itertools
 import os
 import random
 import shutil
+import signal
 import socket
 import sqlite3
 import subprocess
@@ -13,6 +15,7 @@ from types import SimpleNamespace
 
 import pytest
 from support import free_address, wait_until
+from support.harness import SLOW_TIMERS
 from support.program import run
 from support.seeds import chosen_seed
 from support.sharing import Interpreter, Raised, runner
@@ -477,6 +480,24 @@ def test_one_of_two_hosts_continues_when_the_other_leaves(make_hosts, workers, h
         if value != 1:
             wait_for_votes(hosts)
     assert [host.rows() for host in hosts] == [[0, 1, 2]] * 2
+
+
+def test_the_last_worker_waits_for_the_files_of_one_that_is_exiting(make_hosts):
+    staying, leaving = hosts = make_hosts(2)
+    form(hosts, **SLOW_TIMERS)
+    last = leaving.start(hosts, **SLOW_TIMERS)
+    last.pause()
+    leaving.workers[0].kill()
+    # The kernel releases an exiting process's locks one by one.
+    with open(leaving.dir / "dqlite-lock") as files:
+        fcntl.flock(files, fcntl.LOCK_EX)
+        last.send("sys.exit()")
+        os.kill(last.pid, signal.SIGCONT)
+        with pytest.raises(subprocess.TimeoutExpired):
+            last.process.wait(0.5)
+    assert last.process.wait(120) == 0
+    assert (leaving.dir / "handed-over").exists()
+    staying.write(1)
 
 
 @pytest.mark.long

@@ -110,7 +110,7 @@ impl Claims {
         }
     }
 
-    fn claim(&self, config: &Config) {
+    pub(crate) fn claim(&self, config: &Config) {
         let limit = config.options.memory_limit.filter(|it| *it < WIDTH.cast_unsigned());
         let stated = limit.map(|it| LIMITS.start + it.cast_signed());
         for at in stated.into_iter().chain(offsets(config).map(|(_, _, own)| own)) {
@@ -133,9 +133,8 @@ impl Claims {
         (sys::locked_byte(&self.0, NETWORKS)? - NETWORKS.start).try_into().ok()
     }
 
-    /// Says that the node runs with these settings, and belongs to a cluster.
-    pub(crate) fn announce_serving(&self, config: &Config) {
-        self.claim(config);
+    /// Says that the node runs with the claimed settings, and belongs to a cluster.
+    pub(crate) fn announce_serving(&self) {
         sys::share_bytes(&self.0, SERVING);
     }
 

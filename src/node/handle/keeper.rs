@@ -257,10 +257,13 @@ impl Keeper {
                 false => StorageMode::Memory,
             });
             config.options.packed_log = Some(has_packed_log(&config.dir));
-            self.claims.announce_serving(&config);
-            if self.state.lock().is_departing {
-                self.claims.withdraw_serving();
+            self.claims.claim(&config);
+            // Under the lock, so that the last process never takes a departing one for one that stays.
+            let state = self.state.lock();
+            if !state.is_departing {
+                self.claims.announce_serving();
             }
+            drop(state);
             self.set(Place::Here(Arc::clone(&running.connector)));
         }
         match self.node.at_end(Box::new(Event(Arc::downgrade(self)))) {

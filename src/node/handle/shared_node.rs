@@ -261,7 +261,7 @@ fn wait_until_serving(
 }
 
 /// Connects to the directory's node as any client does, and returns its id and address.
-fn greet(config: &Config) -> Result<Entry> {
+pub(super) fn greet(config: &Config) -> Result<Entry> {
     let me = files::load_info(&config.dir)?.ok_or_else(|| Error::internal("info.yaml is missing"))?;
     let (address, deadline) = (
         Address::parse_peer(&me.address, "address")?,

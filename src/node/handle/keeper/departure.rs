@@ -12,6 +12,7 @@ use crate::net::Address;
 use crate::node::directory::files::{self, entry};
 use crate::node::handle::Node;
 use crate::node::handle::keeper::{Keeper, Place};
+use crate::node::handle::shared_node::greet;
 use crate::node::instance::end_of_drain;
 use crate::{limits, log};
 
@@ -47,9 +48,16 @@ impl Keeper {
                 Place::Undecided | Place::Elsewhere if self.has_node() || !files::has_handed_over(&self.dir) => {
                     thread::sleep(POLL);
                 }
+                // A process that exits while it starts the node can release the directory before the node's files.
+                Place::Unshared if !self.finds_other_node() => thread::sleep(POLL),
                 _ => return,
             }
         }
+    }
+
+    fn finds_other_node(&self) -> bool {
+        let config = self.node.config.lock().clone();
+        greet(&config).is_ok() && !self.has_node()
     }
 }
 
