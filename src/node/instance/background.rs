@@ -193,10 +193,8 @@ impl Background {
     pub(crate) fn give_vote_away(&self, node: &Instance, deadline: Instant) -> Option<MutexGuard<'_, bool>> {
         let mut returns = self.returns.try_lock_until(deadline)?;
         *returns = false;
-        // Who has no vote has none to take back.
-        let votes = node
-            .status()
-            .is_ok_and(|status| status.role == Some(Role::Voter as u64));
+        // Who has no vote has none to take back. But a node that is joining may have one that is not in its log yet.
+        let votes = self.waits() || node.status().is_ok_and(|it| it.role == Some(Role::Voter as u64));
         if votes && node.config().options.targets.voters > 1 {
             // Whoever leaves a full disk leaves all the same.
             let _ = files::note_handover(node.dir());
