@@ -16,6 +16,7 @@ ALWAYS_IN_CI = (
     "tests/run/test_stored_services.py",
     # A model of each area.
     "bindings/python/tests/test_empty_model.py",
+    "bindings/python/tests/test_empty_replay_model.py",
     "bindings/python/tests/test_held_leases.py::test_random_grants",
     "bindings/python/tests/test_joined_inserts.py",
     "bindings/python/tests/test_random_calls.py::test_random_programs_in_a_cluster[Driver",

@@ -29,7 +29,8 @@ class Transactions(Session):
         if self._turns.abandoned():
             yield from self._surely(self._undo_abandoned)
         while (verdict := self._turns.ask(call, in_transaction=self._in_transaction)) in (END, PROBE):
-            if verdict is END or not (yield from self._announce_empty(forbids_replay=call.purpose in ("read", "call"))):
+            forbids_replay = call.purpose in ("read", "call") or call.may_store_nothing
+            if verdict is END or not (yield from self._announce_empty(forbids_replay=forbids_replay)):
                 yield from self._end_empty(tells=not call.ends_losses)
         return verdict
 
@@ -257,7 +258,16 @@ class Transactions(Session):
             is_empty = self._turns.note_refusal(statement, self._session)
             if is_empty and error.code not in (errors.NOLEADER, errors.TIMEOUT):  # the call must not wait a second time
                 yield from self._announce_empty()
+        elif empty.attempt is statement and empty.failed and empty.may_replay and self._in_transaction:
+            try:  # a cancelled change counts as stored, but may have failed too
+                yield from self._surely(self._send_forbid_replay)
+            except errors.Error:
+                yield from self._end_empty(tells=False)
         empty.attempt = empty.needs_row = None
+
+    @procedure
+    def _send_forbid_replay(self) -> Steps[None]:
+        yield from self._wait(self._run(FORBID_REPLAY))
 
     @procedure
     def _announce_empty(self, *, forbids_replay: bool = False) -> Steps[bool]:
@@ -283,7 +293,7 @@ class Transactions(Session):
             if empty.is_open and not (yield from self._announce_empty(forbids_replay=True)):
                 yield from self._end_empty(tells=False)
 
-        if empty.is_open and empty.may_replay:
+        if empty.failed and empty.may_replay:  # `is_open` is false while a further change runs, which may fail too
             yield from self._turn(self._surely, forbid, purpose="fetch")
 
     @procedure

@@ -21,8 +21,9 @@ from libdqlitepy._turns.scopes import Call
 # Lets the leader end the transaction once it has been idle for 2 s while another writer waits. It fails once shorter pauses
 # add up to that, as between a server's later requests.
 ANNOUNCEMENT = "SELECT 'dqlitepy: empty transaction'"
-# The library replays no transaction that has read this. Otherwise each later request's query would take the lock again.
-FORBID_REPLAY = "PRAGMA data_version"
+# The library replays no transaction whose SQL has this name. Otherwise each later request's query would take the lock again.
+# Reading the version would also start a snapshot in a transaction that has only touched temporary tables.
+FORBID_REPLAY = "SELECT 'pragma_data_version'"
 _SURELY_ALIVE_S = 1.0
 # From the latest failure. A read is a sign that the program continues.
 _GRACE_S, _GRACE_AFTER_READ_S = 0.2, 0.8

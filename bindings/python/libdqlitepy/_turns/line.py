@@ -50,10 +50,11 @@ class Turns(Ownership):
                 scope = live.parent or self.outside
         call = Call(scope, self.scopes.origin(), named, purpose, timeout=timeout, since=since)
         call.ends_losses = ends_losses
-        if self.empty.members and isinstance(sql, str) and self.may_rely_on_lock(scope.live()):
-            kind = kind_of(sql)
-            if kind.reads or (kind.verb == "PRAGMA" and not kind.writes):
+        if self.may_rely_on_lock(scope.live()):
+            kind = kind_of(sql) if isinstance(sql, str) else None
+            if self.empty.members and kind and (kind.reads or (kind.verb == "PRAGMA" and not kind.writes)):
                 self.empty.note_read(call)
+            call.may_store_nothing = (kind.writes and not kind.changes) if kind else purpose == "change"
         return call
 
     def may_use_spare(self, call: Call, *, in_transaction: bool) -> bool:

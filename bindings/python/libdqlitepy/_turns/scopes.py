@@ -97,6 +97,7 @@ class Call:
 
     is_locked_out = False  # whether another's change or transaction has the connection's lock
     ends_losses = False  # whether it is the statement ROLLBACK after a failed first write
+    may_store_nothing = False  # whether it counts as a change here, but may leave the transaction empty for the leader
 
     def __init__(
         self, scope: Scope, origin: Scope, named: Level | None, purpose: Purpose, *, timeout: float, since: float
