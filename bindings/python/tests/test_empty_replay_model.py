@@ -99,12 +99,16 @@ async def read_with_tasks(shared, step, overlaps):
 def test_no_replay_hides_a_lost_lock(cutter, database, driver, read):
     async def play(call, dice, count):
         """Returns the outcome, and by how much the counter has grown."""
+        is_elsewhere = dice.random() < 0.5
         with pytest.raises(db.IntegrityError):
-            await call(lambda it: it.execute(INSERT, [None]), elsewhere=dice.random() < 0.5)
-        reads, is_cut = dice.random() < 0.8, dice.random() < 0.8
+            await call(lambda it: it.execute(INSERT, [None]), elsewhere=is_elsewhere)
+        reads, is_cut = dice.random() < 0.7, dice.random() < 0.8
         step, overlaps = dice.choice(STORE_NOTHING), dice.random() < 0.6
         if reads:
             assert await call(lambda it: read(it, step, overlaps), elsewhere=False) == [(count,)]
+        elif not is_elsewhere:  # the caller's own calls keep the replay
+            with suppress(db.IntegrityError, db.ProgrammingError):
+                await call(lambda it: getattr(it, step[0])(*step[1:]), elsewhere=False)
         if is_cut:
             cutter.cut()
             outsider(cutter, database, RAISE)
@@ -181,7 +185,8 @@ def test_forbidding_the_replay_starts_no_snapshot(cutter, database):
         connection.execute("CREATE TEMP TABLE own (a NOT NULL)")
         with pytest.raises(db.IntegrityError):
             connection.execute("INSERT INTO own VALUES (NULL)")
-        connection.executemany("INSERT INTO own VALUES (?)", [[7]])
+        with ThreadPoolExecutor(1) as helper:
+            helper.submit(connection.executemany, "INSERT INTO own VALUES (?)", [[7]]).result()
         outsider(cutter, database, RAISE)
         connection.execute("INSERT INTO t SELECT a FROM own")
         connection.commit()

@@ -29,7 +29,7 @@ class Transactions(Session):
         if self._turns.abandoned():
             yield from self._surely(self._undo_abandoned)
         while (verdict := self._turns.ask(call, in_transaction=self._in_transaction)) in (END, PROBE):
-            forbids_replay = call.purpose in ("read", "call") or call.may_store_nothing
+            forbids_replay = call.purpose in ("read", "call") or self._turns.empty.must_forbid_replay(call)
             if verdict is END or not (yield from self._announce_empty(forbids_replay=forbids_replay)):
                 yield from self._end_empty(tells=not call.ends_losses)
         return verdict

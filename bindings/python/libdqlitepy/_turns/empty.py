@@ -116,6 +116,10 @@ class EmptyTransaction:
         others = self.failed.copy().keys() - {call.caller}
         return bool(self.announced_at) and _turns.monotonic() < end and bool(others or call.purpose == "read")
 
+    def must_forbid_replay(self, call: Call) -> bool:
+        """Whether this is the last chance for it. A replay would not check a snapshot that those who have failed read later."""
+        return call.may_store_nothing and self.is_open and self.may_replay and self.failed.copy().keys() != {call.caller}
+
     def may_have_expired(self) -> bool:
         return _turns.monotonic() > self.announced_at + _SURELY_ALIVE_S
 

@@ -54,8 +54,8 @@ def decide(turns: Ownership, call: Call, *, in_transaction: bool, is_behind: boo
         return verdict
     if verdict is PROBE and not turns.empty.may_have_expired():
         verdict = RUN
-    if verdict is RUN and call.may_store_nothing and turns.empty.is_open and turns.empty.may_replay:
-        verdict = PROBE  # the last chance to forbid the replay, which would not check a later read on a spare
+    if verdict is RUN and turns.empty.must_forbid_replay(call):
+        verdict = PROBE
     if purpose == "rollback" and owner and blocks.has_nothing_to_end(turns, call, in_transaction):
         return SKIP  # a takeover would only destroy the owner's work
     if verdict is WAIT and isinstance(owner, Level) and _keeps_from_ending(turns, owner, call):
