@@ -290,6 +290,17 @@ def test_a_member_without_its_token_restores_a_changed_cluster_id(trial_of, kind
     assert path.read_text() == whole
 
 
+def test_a_member_without_the_copy_learns_a_changed_cluster_id_anew(trial_of):
+    trial = trial_of("packed", 3)
+    trial.damage({"cluster-id.copy": "missing"})
+    path = trial.dir / "cluster-id"
+    whole = path.read_text()
+    path.write_text(f"{int(whole[0], 16) ^ 1:x}{whole[1:]}")
+    with trial.serving(), trial.serving(1), trial.serving(2):
+        wait_until(lambda: path.read_text() == whole or "belongs to the cluster" in trial.log(), 60, trial.log)
+        assert path.read_text() == whole, trial.log()
+
+
 @pytest.mark.parametrize("mode", [pytest.param("memory", marks=pytest.mark.long), "packed"])
 def test_the_commands_bring_back_a_member_with_bad_blocks(trial_of, mode):
     trial = trial_of(mode, 3)

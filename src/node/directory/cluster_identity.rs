@@ -37,7 +37,7 @@ impl ClusterIdentity {
     pub(crate) fn load(dir: &Path) -> Self {
         let text = files::read_checked(dir, CLUSTER_ID).ok().flatten().unwrap_or_default();
         let alone = text.ends_with(ALONE);
-        let identity = Identity::parse(&text).filter(|_| !alone || files::load_cluster(dir).len() <= 1);
+        let identity = parse_file(&text).filter(|_| !alone || files::load_cluster(dir).len() <= 1);
         Self {
             dir: dir.to_owned(),
             stored: Mutex::new(identity.map(|identity| Stored { identity, alone })),
@@ -61,7 +61,8 @@ impl ClusterIdentity {
     pub(crate) fn note_turn(&self, hosts: &[String]) -> Result<()> {
         let stored = self.stored.lock().clone().filter(|it| it.alone);
         stored.map_or(Ok(()), |it| {
-            files::replace(&self.dir, CLUSTER_ID, &format!("{}{}{ALONE}", it.identity, turn(hosts)))
+            let text = file_text(&it.identity, &(turn(hosts) + ALONE));
+            files::replace(&self.dir, CLUSTER_ID, &text)
         })
     }
 
@@ -93,11 +94,31 @@ impl ClusterIdentity {
     }
 
     fn store(&self, identity: Identity, alone: bool) -> Result<()> {
-        let text = format!("{identity}{}", if alone { ALONE } else { "" });
+        let text = file_text(&identity, if alone { ALONE } else { "" });
         // In memory first: the next leader must see a new identity at once, or it would create another one.
         let before = self.stored.lock().replace(Stored { identity, alone });
         files::replace(&self.dir, CLUSTER_ID, &text).inspect_err(|_| *self.stored.lock() = before)
     }
+}
+
+/// A changed id would isolate the member. This line reveals that change also if the file's copy is lost.
+fn check_line(id: ClusterId) -> String {
+    format!("check {:016x}", XxHash3_64::oneshot(id.to_string().as_bytes()))
+}
+
+/// Leaves the check out if the file would become too long, also for earlier releases.
+fn file_text(identity: &Identity, end: &str) -> String {
+    let checked = format!("{identity}{}\n{end}", check_line(identity.id));
+    match Identity::parse(&checked) {
+        Some(_) => checked,
+        None => format!("{identity}{end}"),
+    }
+}
+
+/// Returns None if the text of `cluster-id` is damaged.
+pub(super) fn parse_file(text: &str) -> Option<Identity> {
+    let check = text.lines().find(|line| line.starts_with("check "));
+    Identity::parse(text).filter(|it| check.is_none_or(|line| line == check_line(it.id)))
 }
 
 /// The line has a hash, because the file's length is limited. It does not match in a clone with another address or list.

@@ -13,7 +13,7 @@ use crate::client::{Expected, Identity, Membership, ask_unless_absent, introduce
 use crate::error::{Error, Result};
 use crate::limits;
 use crate::net::Address;
-use crate::node::directory::cluster_identity::ClusterIdentity;
+use crate::node::directory::cluster_identity::{ClusterIdentity, parse_file};
 use crate::node::directory::disk_probe::DiskProbe;
 use crate::node::directory::files;
 use crate::node::directory::inspect::addresses;
@@ -40,7 +40,7 @@ fn check_id_is_readable(dir: &Path) -> Result<()> {
     let file = dir.join(files::CLUSTER_ID);
     let (cause, remedy) = match (file.try_exists(), files::read_checked(dir, files::CLUSTER_ID)) {
         (Err(error), _) if error.kind() != ErrorKind::PermissionDenied => return Ok(()),
-        (_, Ok(text)) if text.as_deref().is_none_or(|it| Identity::parse(it).is_some()) => return Ok(()),
+        (_, Ok(text)) if text.as_deref().is_none_or(|it| parse_file(it).is_some()) => return Ok(()),
         // The directory's own node has the port then, and its status can report the file.
         _ if files::check_unlocked(dir).is_err() => return Ok(()),
         _ => match File::open(&file) {
