@@ -67,7 +67,7 @@ pub unsafe extern "C" fn dqlitepy_set_log_callback(callback: dqlitepy_log_callba
                 unsafe { callback(data.0, number(level), message.as_ptr()) };
             })
         });
-        log::set(sink, |name, body| sys::spawn(name, body).map(drop))
+        log::set(sink, sys::spawn)
     })
 }
 

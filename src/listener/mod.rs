@@ -193,7 +193,7 @@ impl Listener {
             open: AtomicU64::new(0),
         });
         let reactor = reactor::Reactor::new(listener, options, Arc::clone(&shared))?;
-        let thread = sys::spawn("dqlite-door", move || reactor.run()).map_err(failed)?;
+        let thread = sys::spawn_joinable("dqlite-door", move || reactor.run()).map_err(failed)?;
         Ok(Self {
             shared,
             thread: Mutex::new(Some(thread)),

@@ -1,4 +1,4 @@
-//! Holds the formats and rules on which the library and the program must agree.
+//! Holds the formats and rules on which the library and the program must agree, and starts their detached threads.
 
 #![forbid(unsafe_code)]
 
@@ -11,3 +11,4 @@ pub mod secret;
 pub mod setting;
 pub mod shell;
 pub mod sql;
+pub mod threads;

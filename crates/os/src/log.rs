@@ -218,7 +218,7 @@ mod tests {
     const SOON: Duration = Duration::from_secs(10);
 
     fn spawn(name: &str, body: fn()) -> io::Result<()> {
-        crate::sys::spawn(name, body).map(drop)
+        crate::sys::spawn(name, body)
     }
 
     fn set_to(sink: impl Fn(Level, &str) + Send + Sync + 'static) {

@@ -6,6 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use dqlitepy_base::terminal::warn;
+use dqlitepy_common::threads::SpawnDetached;
 
 use super::list;
 use super::session::client;
@@ -26,7 +27,9 @@ impl LeaderWatch {
         THREAD.call_once(|| {
             if io::stderr().is_terminal() {
                 // The command works without the notice.
-                let _ = thread::Builder::new().name("leader-watch".to_owned()).spawn(watch);
+                let _ = thread::Builder::new()
+                    .name("leader-watch".to_owned())
+                    .spawn_detached(watch);
             }
         });
         set(Some((Instant::now(), addresses.to_owned())));

@@ -75,14 +75,14 @@ impl Background {
     /// database pages.
     pub(crate) fn begin(self: &Arc<Self>, instance: &Arc<Instance>, duties: Run, pages: Run) {
         *self.returns.lock() = files::has_handed_over(instance.dir());
-        // A thread waits until it is listed, so that it is not listed after its end.
+        // A thread waits until it is listed and detached, so that neither happens after its end.
         let mut state = self.state.lock();
         for (name, run, job) in [
             ("dqlite-duties", duties, "join or assign roles"),
             ("dqlite-pages", pages, "check, repair or fetch pages"),
         ] {
             let (background, weak) = (Arc::clone(self), Arc::downgrade(instance));
-            let thread = sys::spawn(name, move || {
+            let thread = sys::spawn_joinable(name, move || {
                 drop(background.state.lock());
                 run(&background, &weak);
                 let me = dqlitepy_c_library::this_thread();

@@ -118,7 +118,7 @@ fn check_trust(tls: &Arc<Tls>, others: Vec<Address>) -> Result<()> {
     let deadline = Instant::now() + HANDSHAKE;
     let dial = |other: Address| {
         let tls = Arc::clone(tls);
-        sys::spawn("dqlite-probe", move || {
+        sys::spawn_joinable("dqlite-probe", move || {
             let error = net::dial_secured(&other, Some(&tls), deadline).err()?.error;
             net::is_tls_mismatch(&error).then(|| error.at(format!("connecting to {other}")))
         })

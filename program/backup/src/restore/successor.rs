@@ -11,6 +11,7 @@ use std::thread;
 use std::time::Duration;
 
 use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_common::threads::SpawnDetached;
 
 use crate::moment::Moment;
 use crate::ownership::claim::Standing;
@@ -153,7 +154,7 @@ pub fn refuse_replaced(job: &Arc<Job>, patience: Duration, waiting: Waiting<'_>)
     let ask = || -> Option<bool> {
         let ((send, answer), job) = (mpsc::channel(), Arc::clone(job));
         thread::Builder::new()
-            .spawn(move || drop(send.send(is_replaced(&job))))
+            .spawn_detached(move || drop(send.send(is_replaced(&job))))
             .ok()?;
         answer.recv_timeout(ANSWER_WITHIN).ok()?.ok()
     };

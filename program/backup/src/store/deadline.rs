@@ -7,6 +7,8 @@ use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
 
+use dqlitepy_common::threads::SpawnDetached;
+
 pub(super) const LIMIT: Duration = Duration::from_secs(30);
 /// A blocked call cannot be cancelled, and keeps its thread.
 const MOST_THREADS: usize = 256;
@@ -36,10 +38,12 @@ pub(super) fn within<T: Send + 'static>(
         return Err(late());
     }
     let (send, result) = mpsc::sync_channel(1);
-    thread::Builder::new().name("backup-file".to_owned()).spawn(move || {
-        let _counted = counted;
-        let _ = send.send(call());
-    })?;
+    thread::Builder::new()
+        .name("backup-file".to_owned())
+        .spawn_detached(move || {
+            let _counted = counted;
+            let _ = send.send(call());
+        })?;
     result.recv_timeout(limit).map_err(|_| late())?
 }
 

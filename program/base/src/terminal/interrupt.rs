@@ -10,6 +10,7 @@ use std::thread;
 use std::time::Duration;
 
 use dqlitepy::{Client, Connection as Session, InterruptHandle};
+use dqlitepy_common::threads::SpawnDetached;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
@@ -52,7 +53,7 @@ pub fn listen() -> io::Result<()> {
             interrupt(&CLIENT);
             // The library ignores an interruption that comes just before a call. Other operations get only one, because they
             // clean up after it.
-            let _ = thread::Builder::new().spawn(|| {
+            let _ = thread::Builder::new().spawn_detached(|| {
                 while interrupt(&STATEMENT) {
                     thread::sleep(REPEAT);
                 }

@@ -8,6 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_common::threads::SpawnDetached;
 
 use crate::answers::Answers;
 use crate::client::Client;
@@ -42,7 +43,7 @@ struct Listener {
 impl Listener {
     fn add_thread(self: &Arc<Self>) -> io::Result<()> {
         let (listener, thread) = (Arc::clone(self), thread::Builder::new().name("run-answer".to_owned()));
-        thread.spawn(move || listener.serve()).map(drop)
+        thread.spawn_detached(move || listener.serve())
     }
 
     fn accept(self: &Arc<Self>) -> io::Result<UnixStream> {

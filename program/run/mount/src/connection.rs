@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::thread;
 use std::time::SystemTime;
 
+use dqlitepy_common::threads::SpawnDetached;
 use dqlitepy_folder::Direct;
 use dqlitepy_view::{Failure, LOCK_BYTES, Lock, Notice, Result, TICK};
 use fuser::{INodeNo, Notifier};
@@ -371,7 +372,7 @@ impl Connection {
             let connection = Arc::downgrade(self);
             let thread = thread::Builder::new()
                 .name("mount-clock".to_owned())
-                .spawn(move || tick(&connection));
+                .spawn_detached(move || tick(&connection));
             thread.map_err(|error| Failure::Fatal(format!("starting a thread: {error}")))?;
             state.has_clock = true;
         }

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc;
 use std::time::{Duration, SystemTime};
 
+use dqlitepy_common::threads::SpawnDetached;
 use dqlitepy_view::Lock;
 use fuser::{
     BsdFileFlags, Errno, FileHandle, Filesystem, Generation, INodeNo, InitFlags, KernelConfig, LockOwner, OpenFlags,
@@ -111,7 +112,7 @@ impl Requests {
             let (sender, jobs) = mpsc::channel::<Box<dyn FnOnce() + Send>>();
             let _ = std::thread::Builder::new()
                 .name("mount-request".to_owned())
-                .spawn(move || jobs.recv().map(|job| job()));
+                .spawn_detached(move || jobs.recv().map(|job| job()));
             // Without a thread, the job comes back.
             sender.send(job).unwrap_or_else(|unsent| unsent.0());
         }

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock, mpsc};
 use std::thread;
 
+use dqlitepy_common::threads::SpawnDetached;
 use parking_lot::Mutex;
 use rustix::process::{PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
@@ -99,7 +100,7 @@ impl Drop for Ward {
 )]
 fn start_lookups() -> mpsc::Sender<PathBuf> {
     let (sender, paths) = mpsc::channel::<PathBuf>();
-    let _ = thread::Builder::new().spawn(move || {
+    let _ = thread::Builder::new().spawn_detached(move || {
         // SAFETY: this thread uses no descriptor, and closes only its own copy.
         if unsafe { libc::unshare(libc::CLONE_FILES) == 0 && libc::close(libc::STDOUT_FILENO) == 0 } {
             for path in paths {

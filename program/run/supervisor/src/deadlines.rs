@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{env, thread};
 
+use dqlitepy_common::threads::SpawnDetached;
 use dqlitepy_folder::Record;
 use dqlitepy_folder::protocol::{self, Message};
 use dqlitepy_instance::{Deadlines, Order};
@@ -43,7 +44,7 @@ pub(super) fn listen(record: &Record, activity: &Arc<Activity>) -> io::Result<()
     let accept = move || {
         for stream in listener.incoming() {
             let (secret, activity) = shared.clone();
-            let spawn = |stream| thread::Builder::new().spawn(move || answer(stream, &secret, &activity));
+            let spawn = |stream| thread::Builder::new().spawn_detached(move || answer(stream, &secret, &activity));
             if stream.and_then(spawn).is_err() {
                 thread::sleep(LONGEST_WAIT);
             }

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_cluster::leases::SetAside;
+use dqlitepy_common::threads::SpawnDetached;
 use dqlitepy_files::{DATABASE, Files, FirstStart, INDEX_FILE, Selection, is_in_use, local_files};
 use dqlitepy_folder::{Databases, Host, Rule, Served, Waiting};
 use dqlitepy_serve::{Server, ServerOptions, StorageMode};
@@ -114,7 +115,7 @@ pub(super) fn start(
             };
             let _ = thread::Builder::new()
                 .name("run-local-files".to_owned())
-                .spawn(move || (0..10).any(look_after));
+                .spawn_detached(move || (0..10).any(look_after));
         }
         return Ok(None);
     }

@@ -4,6 +4,8 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use dqlitepy_common::threads::SpawnDetached;
+
 use crate::service::lock;
 
 /// How long a request waits for an answer if there is no recent one.
@@ -55,7 +57,7 @@ impl<T: Clone + Send + 'static> Cache<T> {
         if !state.is_asking && state.due.is_none_or(|(due, _)| due <= Instant::now()) {
             let (cache, previous) = (Arc::clone(self), state.answer.clone());
             let thread = thread::Builder::new().name("status-ask".to_owned());
-            state.is_asking = thread.spawn(move || cache.ask(previous.as_ref())).is_ok();
+            state.is_asking = thread.spawn_detached(move || cache.ask(previous.as_ref())).is_ok();
         }
         let waited = self
             .answered

@@ -272,7 +272,7 @@ fn our_threads_block_the_hosts_signals() {
     let blocked = || status("SigBlk:", 16);
     let bit = |signal: i32| 1_u64 << (signal - 1);
     let before = blocked();
-    let inside = sys::spawn("signals", blocked).unwrap().join().unwrap();
+    let inside = sys::spawn_joinable("signals", blocked).unwrap().join().unwrap();
     assert_eq!(blocked(), before, "ours are as they were");
     for signal in [
         libc::SIGTERM,
