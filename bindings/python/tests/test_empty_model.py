@@ -13,11 +13,11 @@ from functools import partial
 
 import pytest
 import shared_connections
+from both_drivers import Tasks, Threads, connected
 from shared_connections import INSERT, stored
 from support.seeds import chosen_seed
 
 import libdqlitepy as db
-from libdqlitepy import aio
 from libdqlitepy._driver import spares
 from libdqlitepy._turns import empty
 
@@ -28,41 +28,6 @@ READS = ["SELECT a FROM t", "SELECT a + 0 * changes() FROM t", "PRAGMA user_vers
 MISTAKES = ["mistyped", "TRANSACTION a b", "TRANSACTION 5", "TRANSACTION SELECT", "/*"]
 METHODS = ["execute", "executescript"]
 RAISE = "UPDATE t SET a = a + 1"
-
-
-class Threads:
-    def __init__(self, shared):
-        self.shared = shared
-
-    async def call(self, function, *, elsewhere):
-        if not elsewhere:
-            return function(self.shared)
-        with ThreadPoolExecutor(1) as helper:
-            return helper.submit(function, self.shared).result()
-
-    @staticmethod
-    def rows(it, sql):
-        cursor = it.execute(sql)
-        return cursor.description and cursor.fetchall()
-
-    @staticmethod
-    def transaction(it, work, **options):
-        with it.transaction(**options) as tx:
-            return work(tx)
-
-
-class Tasks(Threads):
-    async def call(self, function, *, elsewhere):
-        return await (asyncio.create_task(function(self.shared)) if elsewhere else function(self.shared))
-
-    @staticmethod
-    def rows(it, sql):
-        return it.execute_fetchall(sql)
-
-    @staticmethod
-    async def transaction(it, work, **options):
-        async with it.transaction(**options) as tx:
-            return await work(tx)
 
 
 class Round:
@@ -192,14 +157,6 @@ class Round:
         await self.execute(f"PRAGMA user_version = {self.count}", elsewhere=updates)
         await self.driver.call(lambda it: it.commit(), elsewhere=updates)
         return "stored"
-
-
-async def connected(work, driver, node, database, **options):
-    if driver is Tasks:
-        async with aio.connect(node, database, **options) as shared:
-            return await work(shared)
-    with closing(db.connect(node, database, **options)) as shared:
-        return await work(shared)
 
 
 @pytest.mark.parametrize("setting", ["plain", "replay", "no spares"])

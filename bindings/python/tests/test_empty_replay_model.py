@@ -7,21 +7,23 @@ import asyncio
 import random
 import select
 import socket
+import warnings
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import closing, suppress
 from contextvars import Context
 
 import pytest
+from both_drivers import Tasks, Threads, connected
 from shared_connections import INSERT, stored
 from support import free_address
 from support.forwarder import Forwarder
 from support.seeds import chosen_seed
-from test_empty_model import RAISE, READS, Tasks, Threads, connected
 
 import libdqlitepy as db
 
 ROUNDS = 60
+READ, RAISE = "SELECT a FROM t", "UPDATE t SET a = a + 1"
 CREATE = "CREATE TABLE t (a NOT NULL); INSERT INTO t VALUES (0)"
 SLOW_FAILURE = "INSERT INTO t WITH r(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM r LIMIT 100000) SELECT NULL * min(i) FROM r"
 STORE_NOTHING = [
@@ -54,6 +56,7 @@ class Cutter(Forwarder):
 
 @pytest.fixture
 def cutter(tmp_path):
+    warnings.filterwarnings("ignore", "a transaction was rolled back .* in executescript")  # those scripts store nothing
     address, hidden = free_address(), free_address()
     with closing(Cutter(address, hidden)) as cutter, closing(db.Node(address, tmp_path, bind_address=hidden)) as node:
         node.start()
@@ -75,7 +78,7 @@ def read_with_threads(shared, step, overlaps):
         done = helper.submit(request)
         while not done.done() and not (overlaps and not shared._turns.empty.is_open):
             wait([done], 0.001)
-        rows = tx.execute(READS[0]).fetchall()
+        rows = tx.execute(READ).fetchall()
         done.result()
         return rows
 
@@ -89,12 +92,11 @@ async def read_with_tasks(shared, step, overlaps):
         done = start(request())
         while not done.done() and not (overlaps and not shared._turns.empty.is_open):
             await asyncio.wait([done], timeout=0.001)
-        rows = await tx.execute_fetchall(READS[0])
+        rows = await tx.execute_fetchall(READ)
         await done
         return rows
 
 
-@pytest.mark.filterwarnings("ignore:a transaction was rolled back .* in executescript")
 @pytest.mark.parametrize(("driver", "read"), [(Threads, read_with_threads), (Tasks, read_with_tasks)])
 def test_no_replay_hides_a_lost_lock(cutter, database, driver, read):
     async def play(call, dice, count):
@@ -164,12 +166,11 @@ async def fail_before_a_cancelled_change(shared):
     assert request.cancelled()
 
 
-@pytest.mark.filterwarnings("ignore:a transaction was rolled back .* in executescript")
 @pytest.mark.parametrize("begin", [fail_before_a_waiting_call, fail_before_a_cancelled_change])
 def test_neither_a_queue_nor_a_cancellation_allows_the_replay(cutter, database, begin):
     async def work(shared):
         await asyncio.wait_for(begin(shared), 60)
-        [(seen,)] = await Tasks.transaction(shared, lambda tx: tx.execute_fetchall(READS[0]), read_only=True)
+        [(seen,)] = await Tasks.transaction(shared, lambda tx: tx.execute_fetchall(READ), read_only=True)
         cutter.cut()
         outsider(cutter, database, RAISE)
         with pytest.raises(db.TransactionLostError):
