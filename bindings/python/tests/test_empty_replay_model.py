@@ -1,6 +1,7 @@
 """A program catches a failed INSERT, reads a counter in a snapshot, loses its connection, and raises the counter.
 
-Meanwhile other requests make calls that store nothing. A replay cannot check the snapshot, so it must not hide the lost lock.
+It may continue its transaction first, and other requests make calls that store nothing.
+A replay cannot check the snapshot, so it must not hide the lost lock.
 """
 
 import asyncio
@@ -24,7 +25,7 @@ import libdqlitepy as db
 
 ROUNDS = 60
 READ, RAISE = "SELECT a FROM t", "UPDATE t SET a = a + 1"
-CREATE = "CREATE TABLE t (a NOT NULL); INSERT INTO t VALUES (0)"
+CREATE = "CREATE TABLE t (a NOT NULL); INSERT INTO t VALUES (0); CREATE TABLE note (a)"
 SLOW_FAILURE = "INSERT INTO t WITH r(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM r LIMIT 100000) SELECT NULL * min(i) FROM r"
 STORE_NOTHING = [
     ("execute", SLOW_FAILURE),
@@ -34,6 +35,12 @@ STORE_NOTHING = [
     ("executescript", "SELECT 1"),
     ("executemany", INSERT, []),
     ("execute", INSERT, [object()]),
+]
+CONTINUE = [
+    ("execute", "SAVEPOINT own"),
+    ("execute", "INSERT INTO note VALUES (1)"),
+    ("execute", "DELETE FROM note WHERE 0"),
+    ("executemany", "INSERT INTO note VALUES (?)", [[1], [2]]),
 ]
 
 
@@ -106,7 +113,14 @@ def test_no_replay_hides_a_lost_lock(cutter, database, driver, read):
             await call(lambda it: it.execute(INSERT, [None]), elsewhere=is_elsewhere)
         reads, is_cut = dice.random() < 0.7, dice.random() < 0.8
         step, overlaps = dice.choice(STORE_NOTHING), dice.random() < 0.6
-        if reads:
+        if own := not is_elsewhere and dice.random() < 0.6 and dice.choice(CONTINUE):
+            await call(lambda it: getattr(it, own[0])(*own[1:]), elsewhere=False)
+        if reads and own:  # the writer itself cannot begin a second transaction
+            rows = await call(
+                lambda it: driver.transaction(it, lambda tx: driver.rows(tx, READ), read_only=True), elsewhere=True
+            )
+            assert rows == [(count,)]
+        elif reads:
             assert await call(lambda it: read(it, step, overlaps), elsewhere=False) == [(count,)]
         elif not is_elsewhere:  # the caller's own calls keep the replay
             with suppress(db.IntegrityError, db.ProgrammingError):
@@ -121,7 +135,7 @@ def test_no_replay_hides_a_lost_lock(cutter, database, driver, read):
             await call(lambda it: it.rollback(), elsewhere=False)
             return "refused", 1
         await call(lambda it: it.commit(), elsewhere=False)
-        assert not (is_cut and reads), (step, overlaps)
+        assert not (is_cut and reads), (step, overlaps, own)
         return ("replayed", 2) if is_cut else ("stored", 1)
 
     async def work(shared):
