@@ -206,3 +206,27 @@ def test_forbidding_the_replay_starts_no_snapshot(cutter, database):
         connection.execute("INSERT INTO t SELECT a FROM own")
         connection.commit()
     assert outsider(cutter, database, "") == [1, 7]
+
+
+@pytest.mark.parametrize("ends", [True, False])
+def test_a_read_after_a_failure_does_not_wait_for_the_writer(cutter, database, ends):
+    def rows():
+        yield from helper.submit(Threads.transaction, shared, lambda tx: Threads.rows(tx, READ), read_only=True).result()
+
+    outsider(cutter, database, CREATE)
+    with (
+        closing(db.connect(addresses=[cutter.address], database=database, replay=True)) as shared,
+        ThreadPoolExecutor(1) as helper,
+    ):
+        with pytest.raises(db.IntegrityError):
+            shared.execute(INSERT, [None])
+        if ends:
+            shared.rollback()
+        shared.execute("DELETE FROM note")
+        shared.executemany(INSERT, rows())
+        shared.commit()
+        shared.execute(INSERT, [1])
+        assert list(rows()) == [(0,), (0,)]
+        cutter.cut()
+        shared.commit()  # the failure costs no further replay
+    assert outsider(cutter, database, "") == [0, 0, 1]

@@ -286,25 +286,14 @@ class Transactions(Session):
 
     @procedure
     def _forbid_replay(self) -> Steps[None]:
-        turns, empty = self._turns, self._turns.empty
-
-        def may_continue_failure() -> bool:
-            """The end of a transaction with changes goes unnoticed here, so this can also hold for one later transaction."""
-            is_new = isinstance(turns.owner, Level) or turns.repeats or empty.attempt
-            return empty.may_replay and not is_new and self._in_transaction
+        empty = self._turns.empty
 
         @procedure
         def forbid() -> Steps[None]:
-            if empty.is_open:
-                if not (yield from self._announce_empty(forbids_replay=True)):
-                    yield from self._end_empty(tells=False)
-            elif may_continue_failure():
-                with suppress(errors.TransactionLostError):  # its writers get that error until they roll back
-                    guard = yield from self._wait(self._ready(self._open(), True))
-                    empty.may_replay = not (yield from self._wait(self._try_sql(guard, FORBID_REPLAY)))
+            if empty.is_open and not (yield from self._announce_empty(forbids_replay=True)):
+                yield from self._end_empty(tells=False)
 
-        # `is_open` is false while a further change runs, which may fail too.
-        if (empty.failed and empty.may_replay) or may_continue_failure():
+        if empty.failed and empty.may_replay:  # `is_open` is false while a further change runs, which may fail too
             yield from self._turn(self._surely, forbid, purpose="fetch")
 
     @procedure

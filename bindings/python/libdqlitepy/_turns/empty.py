@@ -39,6 +39,9 @@ class Hold:
 
 
 class EmptyTransaction:
+    settled_failure = 0.0
+    """The time of a failure whose transaction has ended, or cannot be replayed. Readers set it without any lock."""
+
     def __init__(self) -> None:
         self.is_open = self.may_replay = False
         self.members: dict[callers.Caller, Hold] = {}
@@ -65,6 +68,9 @@ class EmptyTransaction:
         self.may_replay = True
         self._failed_at, self._grace = _turns.monotonic(), _GRACE_S
         self.is_open = self.attempt is statement  # unless a nested call has come between
+
+    def latest_failure(self) -> float:
+        return self._failed_at
 
     def note_read(self, call: Call) -> None:
         if self.is_in_use(call):
