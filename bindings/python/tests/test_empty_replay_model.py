@@ -230,3 +230,30 @@ def test_a_read_after_a_failure_does_not_wait_for_the_writer(cutter, database, e
         cutter.cut()
         shared.commit()  # the failure costs no further replay
     assert outsider(cutter, database, "") == [0, 0, 1]
+
+
+def test_a_read_after_a_failure_needs_no_thread_of_the_loop(cutter, database):
+    async def work(shared):
+        loop = asyncio.get_running_loop()
+        loop.set_default_executor(ThreadPoolExecutor(1))
+        await fail(shared)
+        await shared.execute(RAISE)
+        read = Tasks.transaction(shared, lambda tx: tx.execute_fetchall(READ), read_only=True)
+        assert await loop.run_in_executor(None, lambda: asyncio.run_coroutine_threadsafe(read, loop).result(30)) == [(0,)]
+        await shared.commit()
+
+    outsider(cutter, database, CREATE)
+    asyncio.run(connected(work, Tasks, None, database, addresses=[cutter.address], replay=True))
+
+
+def test_a_failure_leaves_the_replay_of_a_later_transaction_block(cutter, database):
+    outsider(cutter, database, CREATE)
+    with closing(db.connect(addresses=[cutter.address], database=database, replay=True)) as shared:
+        with pytest.raises(db.IntegrityError):
+            shared.execute(INSERT, [None])
+        shared.rollback()
+        with ThreadPoolExecutor(1) as helper, shared.transaction() as tx:
+            tx.execute(RAISE)
+            assert helper.submit(Threads.transaction, shared, stored, read_only=True).result() == [0]
+            cutter.cut()
+    assert outsider(cutter, database, "") == [1]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import weakref
 from collections.abc import Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextvars import Context
 from functools import cached_property, partial
 from typing import Any, TypeVar, cast
@@ -170,6 +171,17 @@ class AsyncConnection(Transactions):
 
     async def _call_library(self, function: Callable[..., T], *arguments: object) -> T:
         return await on_thread(self, function, *arguments)
+
+    async def _call_apart(self, function: Callable[[], object]) -> None:
+        executor = ThreadPoolExecutor(1)  # the jobs in the loop's own may be waiting for this task
+        try:
+            done = asyncio.wrap_future(executor.submit(function))
+        except RuntimeError:  # no thread can start, as in an atexit function
+            function()
+        else:
+            await done
+        finally:
+            executor.shutdown(wait=False)
 
     async def _run_copy(self, copy: Copy, progress: Report | None) -> None:
         await interruptible(partial(copy.run, self._open(), progress), partial(lib.dqlitepy_session_interrupt, self._session))

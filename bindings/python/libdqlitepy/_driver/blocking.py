@@ -274,6 +274,9 @@ class BlockingConnection(Transactions):
     def _call_library(self, function: Callable[..., T], *arguments: object) -> T:
         return function(*arguments)
 
+    def _call_apart(self, function: Callable[[], object]) -> None:
+        function()
+
     def _run_copy(self, copy: Copy, progress: Report | None) -> None:
         if progress:
             copy.run(self._open(), progress)  # that function expects the caller's thread, and lets signal handlers run

@@ -52,7 +52,7 @@ def execute(main: Session, cursor: BaseCursor, sql: str, parameters: Parameters)
     query = None
     if snapshot:
         yield from main._forbid_replay()
-        yield from _forbid_replay_after_changes(main, snapshot)
+        yield from _forbid_replay_after_changes(main)
     if spare := snapshot.spare if snapshot else main._spares.at(main._spares.place_for_statement(), main):
         yield from main._wait(cursor._leave_source())
         # Asking before each single query would double its cost. One that the spare has prepared has passed this check.
@@ -74,22 +74,21 @@ def execute(main: Session, cursor: BaseCursor, sql: str, parameters: Parameters)
 
 
 @procedure
-def _forbid_replay_after_changes(main: Session, snapshot: Snapshot) -> Steps[None]:
+def _forbid_replay_after_changes(main: Session) -> Steps[None]:
     """Protects the read if other changes have followed a failed first one. Their writer may be waiting for this read.
 
     So it asks for the database's version, which needs no turn. The library then never replays the open transaction, even if
     that call fails.
     """
-    turns, empty = main._turns, main._turns.empty
+    empty = main._turns.empty
     failure = empty.latest_failure()
-    if not (empty.may_replay and failure != empty.settled_failure and (spare := snapshot.spare)):
+    if not empty.may_replay or failure == empty.settled_failure:
         return
-    if turns.has_own_transaction(turns.owner):
-        return
-    # The end of a transaction with changes goes unnoticed, so this may be a later one.
-    if main._in_transaction:
+    owner = main._turns.owner
+    # The end of a transaction with changes goes unnoticed, so this may be a later one, unless it has begun on its own.
+    if main._in_transaction and not (owner and (isinstance(owner, Level) or owner.attempt_depth)):
         with suppress(errors.Error):
-            yield from spare._wait(spare._call_library(main._database_version))  # a cancellation must not interrupt `main`
+            yield from main._wait(main._call_apart(main._database_version))
     empty.settled_failure = failure
 
 

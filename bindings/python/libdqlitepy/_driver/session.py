@@ -48,6 +48,10 @@ class Session(BaseConnection):
         """Makes a blocking call that no queue offers."""
         raise NotImplementedError
 
+    def _call_apart(self, function: Callable[[], object]) -> Pending:
+        """Makes a blocking call that needs no turn. It waits for no other thread, and a cancellation interrupts nothing."""
+        raise NotImplementedError
+
     def _run_copy(self, copy: Copy, progress: Report | None) -> Pending:
         raise NotImplementedError
 
