@@ -156,7 +156,7 @@ def test_long_statements_keep_working(capped):
 
 
 def slow(columns):
-    """Returns a statement within all limits. Each column takes some 20 ms to compile."""
+    """Returns a statement that is within all limits for up to 600 columns. Each takes 10 to 20 ms to compile."""
     return chain(2, SUM).replace("SELECT a FROM t2", f"SELECT {', '.join(['a'] * columns)} FROM t2")
 
 
@@ -170,9 +170,10 @@ def test_a_long_compilation_can_be_ended(tmp_path, address, way):
     with db.Node(address, tmp_path) as node, closing(db.connect(addresses=address, autocommit=True)) as connection:
         connection.executescript(TABLE)
         pool = ProcessorTime(POOL)
-        with processor_time_below(5), ThreadPoolExecutor() as threads:
-            running = threads.submit(connection.execute, slow(1000))
-            wait_until(lambda: pool.seconds() > 0.5, 30)
+        with processor_time_below(3), ThreadPoolExecutor() as threads:
+            running = threads.submit(connection.execute, slow(600))
+            wait_until(lambda: running.done() or pool.seconds() > 0.5, 30)
+            assert not running.done(), running.exception()
             if way == "stop":
                 node.stop()
             connection.interrupt()
