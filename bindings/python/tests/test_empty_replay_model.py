@@ -183,7 +183,7 @@ async def fail_before_a_cancelled_change(shared):
 @pytest.mark.parametrize("begin", [fail_before_a_waiting_call, fail_before_a_cancelled_change])
 def test_neither_a_queue_nor_a_cancellation_allows_the_replay(cutter, database, begin):
     async def work(shared):
-        await asyncio.wait_for(begin(shared), 60)
+        await asyncio.wait_for(start(begin(shared)), 60)  # a task that has written cannot begin a second transaction
         [(seen,)] = await Tasks.transaction(shared, lambda tx: tx.execute_fetchall(READ), read_only=True)
         cutter.cut()
         outsider(cutter, database, RAISE)
