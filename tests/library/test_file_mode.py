@@ -16,7 +16,7 @@ import pytest
 from support import run_python, wait_until
 from support.memory import memory_bytes
 from support.seeds import chosen_seed
-from support.storage import change, content, faulty_disk, fill, stored
+from support.storage import change, content, faulty_disk, fill, stored, takes_large_transactions
 
 from .page_files import checkpoint, forget_pages
 
@@ -105,6 +105,7 @@ def allows_large_transactions(cluster):
     """Waits until the leader knows that all members use file mode."""
     leader = cluster.settle()
     leader.wait_for_log("every member uses file mode")
+    wait_until(lambda: takes_large_transactions(leader.address), 30)
     return leader
 
 

@@ -11,6 +11,7 @@ from unittest import mock
 
 from .harness import Cluster, Node
 from .waiting import wait_until
+from .wire import STORE, Wire, word
 
 # Acts on the file `pages` while a file with the function's name exists beside the data directory.
 FAULTY_DISK = r"""
@@ -147,6 +148,12 @@ def stored(work: Path, modes: list[str], variables: dict[str, str] | None = None
         cluster.close()
         raise
     return cluster
+
+
+def takes_large_transactions(address: str) -> bool:
+    """Asks the node. Its log does not tell, because a member may have joined after the line about file mode."""
+    with Wire(address) as wire:
+        return bool(wire.call(STORE, word(0), STORE)[7 * 8])
 
 
 def faulty_disk(folder: Path, source: str = FAULTY_DISK) -> dict[str, str]:

@@ -10,6 +10,7 @@ INTERRUPT, CONNECT, ADD, ASSIGN, REMOVE, DUMP, CLUSTER, TRANSFER, DESCRIBE, WEIG
 FAILURE, NODE, WELCOME, NODES, DB, STMT, RESULT, ROWS, EMPTY, FILES, METADATA = range(11)
 STATUS = 200  # the request and its answer
 INDEX = 202  # the request and its answer
+STORE = 224  # the request and its answer
 COMPLETE, MORE = b"\xff" * 8, b"\xee" * 8
 VERSION = struct.pack("<Q", 1)
 
