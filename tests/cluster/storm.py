@@ -782,8 +782,9 @@ def storm(seed, seconds, nodes, work, load=LOAD, faults=None, say=print, members
     network = SlowLinks if members.rtt else Namespaces
     with harness.Cluster(work, nodes - members.go_dqlite, options={"voters": nodes} if nodes % 2 == 0 else None, network=network) as cluster:
         run = Storm(cluster, seed, load, say, DATABASES, pace, members)
-        if pace < 1:  # the database must not grow until one VACUUM outlasts the other writers' deadlines
-            run.copies = int(COPIES * min(1, 60 / seconds))
+        # One VACUUM must not overwrite more than the 64 MiB that a node keeps for readers (docs/reference/limits.md).
+        # At a slow pace it must not outlast the other writers' deadlines either.
+        run.copies = int(COPIES * min(1, (60 if pace < 1 else 300) / seconds))
         if members.earlier:
             cluster.nodes[-1].library = members.earlier
         if members.snapshots:
