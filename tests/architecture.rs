@@ -167,7 +167,7 @@ const PROGRAM_LAYERS: &[(&str, &[&str])] = &[
         &["config", "variables", "setup", "commands", "cli", "main"],
     ),
     (
-        "program/run/files/src",
+        "program/files/src",
         &[
             "file",
             "stored",

@@ -39,21 +39,21 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("crates/features", &[]),
     ("crates/random", &[]),
     ("crates/trust", &[]),
-    ("program/run/files", &["rust", "c-library", "base", "folder"]),
+    ("program/files", &["rust", "c-library", "base", "folder"]),
     (
-        "program/run/folder",
-        &["rust", "base", "c-library", "common", "protocol"],
+        "program/folder",
+        &["rust", "base", "c-library", "common", "run-protocol"],
     ),
     ("tools/headers", &[]),
-    ("program/run/instance", &["common"]),
+    ("program/instance", &["common"]),
     (
         "program/run/mount",
         &["rust", "c-library", "common", "files", "folder", "view"],
     ),
     ("program/rows", &["common"]),
-    ("program/run/protocol", &["c-library"]),
+    ("program/run-protocol", &["c-library"]),
     ("program/run/view", &[]),
-    ("program/run/preload", &["protocol"]),
+    ("program/run/preload", &["run-protocol"]),
     ("program/base", &["rust", "common", "rows"]),
     ("program/connect", &["rust", "base", "common", "folder"]),
     (
@@ -150,11 +150,23 @@ fn crates_depend_only_on_the_crates_below_them() {
 }
 
 #[test]
+fn only_the_command_line_depends_on_the_crates_of_run() {
+    let is_of_run = |folder: &str| folder.starts_with("program/run/");
+    for (folder, allowed) in MAY_DEPEND_ON {
+        let uses_run = allowed.iter().any(|used| {
+            let place = format!("program/run/{used}");
+            MAY_DEPEND_ON.iter().any(|(other, _)| *other == place)
+        });
+        assert!(!uses_run || is_of_run(folder) || *folder == "program/cli", "{folder}");
+    }
+}
+
+#[test]
 fn the_pure_crates_do_no_io() {
     for folder in [
         "crates/core/src",
         "crates/session-rules/src",
-        "program/run/instance/src",
+        "program/instance/src",
         "program/rows/src",
         "program/run/view/src",
     ] {
