@@ -4,6 +4,7 @@ import tempfile
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from functools import partial
 
 from support import python
@@ -12,7 +13,7 @@ from support.harness import Cluster
 LENGTH = 2
 HOLDER = f"""
 import sys, libdqlitepy
-with libdqlitepy.connect(addresses=sys.argv[1]).lease("job", seconds={LENGTH}):
+with libdqlitepy.connect(addresses=sys.argv[1]).hold_lease("job", seconds={LENGTH}):
     print(flush=True)
     sys.stdin.read()
 """
@@ -22,30 +23,26 @@ def hand_over(name: str, rounds: int, *, kills: bool, target: float) -> bool:
     times = []
     with tempfile.TemporaryDirectory() as folder, Cluster(folder, 3) as three, ThreadPoolExecutor(1) as pool:
         three.start().settle()
-        lease = three.connect().lease("job", timeout=30)
+        connection = three.connect()
         for number in range(rounds):
-            with python(HOLDER, three.list) as holder:
+            with ExitStack() as stack, python(HOLDER, three.list) as holder:
                 assert holder.stdin and holder.stdout
                 holder.stdout.readline()
-                waiting = pool.submit(lease.acquire)
+                waiting = pool.submit(stack.enter_context, connection.hold_lease("job", timeout=30))
                 time.sleep(0.5 + 0.2 * number / rounds)  # covers all phases of renewing and polling
                 began = time.monotonic()
                 (holder.kill if kills else holder.stdin.close)()
                 waiting.result()
                 times.append(time.monotonic() - began)
-            lease.release()
     print(f"{name}: maximum {max(times):.3f} s (target {target})", flush=True)
     return max(times) <= target
 
 
 def hold_many(name: str, rounds: int) -> bool:
-    with tempfile.TemporaryDirectory() as folder, Cluster(folder, 3) as three:
+    with tempfile.TemporaryDirectory() as folder, Cluster(folder, 3) as three, ExitStack() as stack:
         leader = three.start().settle()
         connection = three.connect()
-        leases = [connection.lease(f"job {number}", seconds=10) for number in range(1000)]
-        for lease in leases:
-            lease.acquire()
-            connection.set_lease(None)
+        leases = [stack.enter_context(connection.hold_lease(f"job {number}", seconds=10)) for number in range(1000)]
         index = three.status(leader)["last_index"]
         time.sleep(10)
         commits = three.status(leader)["last_index"] - index

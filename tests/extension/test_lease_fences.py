@@ -19,7 +19,7 @@ def address(tmp_path):
 
 
 def lease_at(address, name="job"):
-    return libdqlitepy.connect(addresses=address).lease(name, seconds=600)
+    return libdqlitepy.connect(addresses=address).hold_lease(name, seconds=600)
 
 
 def refusal(uri):
@@ -42,7 +42,7 @@ def test_a_fence_beside_a_marker_applies(tmp_path, address, more):
 def test_the_fences_of_marker_and_uri_both_apply(tmp_path, address):
     with lease_at(address) as lease:
         lost = lease.status().fence
-    with lease:
+    with lease_at(address) as lease:
         held = lease.status().fence
         for name, inner, outer in (("a.db", lost, held), ("b.db", held, lost)):
             assert "lost its lease" in refusal(f"file:{marker(tmp_path / name, cluster=address, fence=inner)}?fence={outer}")

@@ -4,7 +4,7 @@ job.c and job.rs speak the same protocol. The job prints "taken", or the number 
 "ok" or an error: "write" commits a row with that number, "begin" inserts one in a transaction, and "commit" ends that. "leave"
 ends the block with an exception. The tasks and threads of the block write again when the input ends.
 
-The way "sentry+WAY" starts Sentry's SDK first, which wraps the same functions for threads as the driver.
+The way "sentry+WAY" starts Sentry's SDK first, which wraps the same functions for threads as Django's lease.
 """
 
 import asyncio
@@ -13,7 +13,7 @@ import sqlite3
 import sys
 import threading
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from urllib.parse import quote
 
 import libdqlitepy as db
@@ -86,22 +86,25 @@ async def write_late_in_task(number, write):
         await write(insert(number))
 
 
-def run_with_threads(block, write, execute, commit=None):
+def run_with_threads(block, functions_of):
+    """`functions_of` takes the lease, and returns a function for late writes and the arguments for `obey`."""
     with ThreadPoolExecutor(1) as pool:
         pool.submit(int).result()  # its thread is older than the block
         with suppress(Left), block as lease:
+            write, *functions = functions_of(lease)
             started = Future()
             threading.Thread(target=started.set_result, args=[None]).start()
             started.result(60)
             pool.submit(write_late, lease.number, write)
             threading.Thread(target=write_late, args=[lease.number, write]).start()
-            obey(lease.number, execute, commit)
+            obey(lease.number, *functions)
         await_end_of_input()
 
 
-async def run_with_tasks(block, write, *functions):
+async def run_with_tasks(block, functions_of):
     with suppress(Left):
         async with block as lease:
+            write, *functions = await functions_of(lease)
             late = asyncio.create_task(write_late_in_task(lease.number, write))
             await obey_in_tasks(lease.number, *functions)
     await_end_of_input()
@@ -109,76 +112,54 @@ async def run_with_tasks(block, write, *functions):
 
 
 def threads():
-    connection = db.connect(**PLACE)
-    run_with_threads(connection.lease(**LEASE), connection.execute, connection.execute)
+    run_with_threads(db.connect(**PLACE).hold_lease(**LEASE), lambda held: [held.connect().execute] * 2)
 
 
 async def tasks():
-    connection = await aio.connect(**PLACE)
-    await run_with_tasks(connection.lease(**LEASE), connection.execute, connection.execute)
+    async def functions_of(held):
+        return [(await held.connect()).execute] * 2
 
-
-async def shared_lease():
-    connection = await aio.connect(**PLACE)
-    lease = connection.lease(**LEASE)
-
-    async def second_waiter():
-        with suppress(db.Error):
-            async with lease:
-                await write_late_in_task(lease.number, connection.execute)
-
-    second = asyncio.create_task(second_waiter())
-    with suppress(Left):
-        async with lease:
-            await obey_in_tasks(lease.number, connection.execute)
-    await_end_of_input()
-    await second
-
-
-def pooled_session():
-    """Returns a Session that gets another connection after each commit, and a function that runs SQL in it."""
-    from sqlalchemy import create_engine, text
-    from sqlalchemy.orm import Session
-
-    engine = create_engine(URL)
-    with engine.connect(), engine.connect():
-        session = Session(engine)
-    return session, lambda sql: session.rollback() if sql == "ROLLBACK" else session.execute(text(sql))
-
-
-def session():
-    session, execute = pooled_session()
-    with suppress(Left), session.connection().connection.driver_connection.lease(**LEASE) as lease:
-        obey(lease.number, execute, session.commit)
-    await_end_of_input()
+    await run_with_tasks((await aio.connect(**PLACE)).hold_lease(**LEASE), functions_of)
 
 
 def engine():
-    from libdqlitepy.sqlalchemy import lease
+    from libdqlitepy.sqlalchemy import hold_lease
+    from sqlalchemy import create_engine, text
+    from sqlalchemy.orm import Session
 
-    def write(sql):
-        with session.bind.begin() as connection:
-            connection.exec_driver_sql(sql)
+    def functions_of(held):
+        def write(sql):
+            with held.engine.begin() as connection:
+                connection.exec_driver_sql(sql)
 
-    session, execute = pooled_session()
-    run_with_threads(lease(session.bind, **LEASE), write, execute, session.commit)
+        def execute(sql):
+            return session.rollback() if sql == "ROLLBACK" else session.execute(text(sql))
+
+        with held.engine.connect(), held.engine.connect():  # the session gets another connection after each commit
+            session = Session(held.engine)
+        return write, execute, session.commit
+
+    run_with_threads(hold_lease(create_engine(URL), **LEASE), functions_of)
 
 
 async def async_engine():
-    from libdqlitepy.sqlalchemy import async_lease
+    from libdqlitepy.sqlalchemy import async_hold_lease
     from sqlalchemy import text
     from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
-    async def write(sql):
-        async with engine.begin() as connection:
-            await connection.exec_driver_sql(sql)
+    async def functions_of(held):
+        async def write(sql):
+            async with held.engine.begin() as connection:
+                await connection.exec_driver_sql(sql)
 
-    def execute(sql):
-        return session.rollback() if sql == "ROLLBACK" else session.execute(text(sql))
+        def execute(sql):
+            return session.rollback() if sql == "ROLLBACK" else session.execute(text(sql))
 
-    engine = create_async_engine(URL)
-    async with AsyncSession(engine) as session:
-        await run_with_tasks(async_lease(engine, **LEASE), write, execute, session.commit)
+        session = await stack.enter_async_context(AsyncSession(held.engine))
+        return write, execute, session.commit
+
+    async with AsyncExitStack() as stack:
+        await run_with_tasks(async_hold_lease(create_async_engine(URL), **LEASE), functions_of)
 
 
 def django():
@@ -190,12 +171,12 @@ def django():
         connection.cursor().execute(sql)
 
     settings.configure(DATABASES={"default": {"ENGINE": "libdqlitepy.django", "NAME": MARKER, "OPTIONS": {"timeout": 20}}})
-    run_with_threads(lease(**LEASE), execute, execute)
+    run_with_threads(lease(**LEASE), lambda _: [execute] * 2)
 
 
 def extension():
     db.register_vfs()
-    with suppress(Left), db.connect(**PLACE).lease(**LEASE) as lease:
+    with suppress(Left), db.connect(**PLACE).hold_lease(**LEASE) as lease:
         uri = f"file:job.db?vfs=dqlitepy&cluster={CLUSTER}&fence={quote(lease.status().fence)}"
         connection = sqlite3.connect(uri, uri=True, isolation_level=None, timeout=20)
         obey(lease.number, connection.execute)
@@ -204,7 +185,7 @@ def extension():
 
 
 def run_elsewhere(call):
-    """Holds the explicit lease of an engine. `call` runs each statement in a worker that knows nothing of the block."""
+    """Holds the lease of an engine. `call` runs each statement in a worker that knows nothing of the block."""
     from libdqlitepy.sqlalchemy import hold_lease
     from sqlalchemy import create_engine, text
     from sqlalchemy.orm import Session

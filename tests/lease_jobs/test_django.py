@@ -2,10 +2,12 @@
 
 import pytest
 from support import run_python
+from support.seeds import chosen_seed
 
 SITE = """
-import sqlite3, sys
-from concurrent.futures import ThreadPoolExecutor
+import asyncio, os, sqlite3, sys, threading
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import ExitStack, suppress
 from contextvars import Context, copy_context
 from unittest import TestCase
 
@@ -22,6 +24,15 @@ django.setup()
 
 def run(sql="INSERT INTO t VALUES (1)", alias="default"):
     return connections[alias].cursor().execute(sql).fetchall()
+
+def can_write():
+    with suppress(LeaseLostError):
+        run()
+        return True
+    return False
+
+def revoke():
+    libdqlitepy.connect(addresses=address, database="dqlitepy-instance").executescript("DELETE FROM leases WHERE id > 2")
 """
 
 CASES = {
@@ -45,6 +56,122 @@ with ThreadPoolExecutor(1) as pool:
         raises(libdqlitepy.LeaseLostError, "lease.*Context", late.run, write)
         write()
 assert late.run(run, "SELECT count(*) FROM t") == [(9,)] and run("SELECT * FROM kept") == []
+""",
+    "tasks, threads and executors": """
+import time
+from multiprocessing.pool import ThreadPool
+run("CREATE TABLE t (a)")
+
+# One thread of an executor runs late work, and then other work.
+ended, outcomes = threading.Event(), []
+with ThreadPoolExecutor(1) as pool:
+    with lease("job", seconds=600):
+        assert pool.submit(can_write).result()
+        pool.submit(ended.wait).add_done_callback(lambda _: outcomes.append(can_write()))
+        late = pool.submit(can_write)
+    ended.set()
+    assert (late.result(), outcomes, pool.submit(can_write).result()) == (False, [False], True)
+
+for end in ("orderly", "exception", "loss"):
+    ended, served, loop = threading.Event(), Future(), asyncio.new_event_loop()
+
+    def serve():
+        ended.wait(60)
+        served.set_result([can_write(), asyncio.run(asyncio.to_thread(can_write))])
+
+    with suppress(KeyError), lease("job", seconds=600) as held:
+        pool, task = ThreadPool(1), loop.create_task(asyncio.to_thread(can_write))
+        threading.Timer(0, serve).start()
+        if end == "exception":
+            raise KeyError
+        if end == "loss":
+            revoke()
+            deadline = time.monotonic() + 60
+            while held.remaining:
+                assert time.monotonic() < deadline
+                time.sleep(0.01)
+            assert not pool.apply(can_write)
+    ended.set()
+    with pool:
+        assert served.result(60) == [end == "orderly"] * 2, end
+        assert pool.apply(can_write) and not loop.run_until_complete(task), end
+    loop.close()
+
+block = lease("job", seconds=600)
+held = copy_context().run(block.__enter__)
+raises(libdqlitepy.ProgrammingError, "another context", block.__exit__, None, None, None)
+assert held.status() is None
+
+# The thread that began a block continues after another one has ended it.
+with ThreadPoolExecutor(1) as pool, ExitStack() as stack:
+    stack.enter_context(lease("job", seconds=600))
+    connection.inc_thread_sharing(), connections["other"].inc_thread_sharing()
+    pool.submit(stack.close).result()
+assert can_write()
+""",
+    "random blocks agree with a model": """
+import random
+run("CREATE TABLE t (a)")
+chance, contexts, blocks, valid, written = random.Random(sys.argv[2]), [(Context(), None)], {}, {None}, 0
+for _ in range(120):
+    action, name = chance.random(), chance.choice("ab")
+    if action < 0.25 and name in blocks:
+        context, stack, number = blocks.pop(name)
+        context.run(stack.close)
+        valid.discard(number)
+        contexts.append((context, None))
+    elif action < 0.25:
+        context, stack = Context(), ExitStack()
+        number = context.run(stack.enter_context, lease(name, seconds=600)).number
+        blocks[name] = context, stack, number
+        valid.add(number)
+        contexts.append((context.copy(), number))
+    elif action < 0.32 and blocks:
+        revoke()
+        valid = {None}
+    else:
+        context, number = chance.choice(contexts[-5:])
+        assert context.run(can_write) == (number in valid)
+        written += number in valid
+        assert context.run(run, "SELECT count(*) FROM t") == [(written,)]
+for context, stack, _ in blocks.values():
+    context.run(stack.close)
+""",
+    "the other jobs of a scheduler": """
+from apscheduler.schedulers.asyncio import AsyncIOScheduler
+run("CREATE TABLE t (a)")
+
+async def context_of_a_later_job(choose_context):
+    scheduler, contexts = AsyncIOScheduler(timezone="UTC"), asyncio.Queue()
+
+    async def unrelated():
+        contexts.put_nowait(copy_context())
+
+    def schedule():
+        with lease("job", seconds=600):
+            choose_context().run(scheduler.add_job, unrelated, "interval", seconds=0.01, misfire_grace_time=None)
+
+    scheduler.start()
+    await asyncio.to_thread(schedule)
+    later = [await contexts.get() for _ in range(contexts.qsize() + 3)]
+    scheduler.shutdown()
+    return later[-1]
+
+assert [asyncio.run(context_of_a_later_job(it)).run(can_write) for it in (copy_context, Context)] == [False, True]
+""",
+    "a forked child leaves the lease alone": """
+import warnings
+warnings.simplefilter("ignore", DeprecationWarning)  # Python warns of forks beside threads
+with lease("job", seconds=600) as held:
+    if child := os.fork():
+        assert (os.wait()[1], held.status().number) == (0, held.number)
+if not child:
+    os._exit(0)
+""",
+    "the first lease in an atexit function": """
+import atexit
+run("CREATE TABLE t (a)")
+atexit.register(lease("job", seconds=600)(run))
 """,
     "nothing from before the block writes in it": """
 run("CREATE TABLE t AS VALUES (1), (2), (3)")
@@ -72,13 +199,13 @@ connection.settings_dict["OPTIONS"] = {"cluster": address}
 raises(libdqlitepy.NoLeaderError, "the lease's timeout", lease("job", timeout=0.1)(run))
 """,
 }
-FIRST, *OTHERS = CASES
+QUICK = list(CASES)[:3]
 
 
 @pytest.mark.parametrize(
     "case",
-    [FIRST, *(pytest.param(case, marks=pytest.mark.long) for case in OTHERS)],
+    [case if case in QUICK else pytest.param(case, marks=pytest.mark.long) for case in CASES],
     ids=lambda case: case.replace(",", "").replace(" ", "_"),
 )
 def test_django(case, address, tmp_path):
-    assert run_python(SITE + CASES[case], address, cwd=tmp_path) == (0, "", "")
+    assert run_python(SITE + CASES[case], address, str(chosen_seed(1)), cwd=tmp_path) == (0, "", "")

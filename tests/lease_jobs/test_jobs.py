@@ -28,8 +28,8 @@ HERE = Path(__file__).parent
 LENGTH_MS = 1000
 # A lower limit for the time that has passed, so a busy machine only adds to it. Clocks may differ by a fifth.
 EXPIRY_SECONDS = 1.25 * LENGTH_MS / 1000
-WAYS = ["c", "threads", "tasks", "shared_lease", "session", "engine", "async_engine", "django", "extension"]
-EXPLICIT_WAYS = ["queue_worker", "gevent", "apscheduler"] + ["fastapi"] * (sys.version_info >= (3, 11))
+WAYS = ["c", "threads", "tasks", "engine", "async_engine", "django", "extension"]
+WAYS_WITH_WORKERS = ["queue_worker", "gevent", "apscheduler"] + ["fastapi"] * (sys.version_info >= (3, 11))
 SENTRY = RECIPES / "sentry"
 MOST_ELECTIONS = 10
 
@@ -149,17 +149,10 @@ def run(cluster, folder, plan):
 @pytest.mark.parametrize(
     "ways",
     [
-        pytest.param(["threads", "tasks", "shared_lease", "async_engine", "django"], id="most"),
-        pytest.param(EXPLICIT_WAYS, id="explicit", marks=pytest.mark.long),
-        pytest.param(["sentry+threads", "queue_worker"], id="sentry_and_queue", marks=pytest.mark.needs(SENTRY)),
-        pytest.param(
-            ["sentry+tasks", "sentry+engine", "sentry+async_engine", "sentry+django"],
-            id="others_with_sentry",
-            marks=[pytest.mark.long, pytest.mark.needs(SENTRY)],
-        ),
-        pytest.param(
-            ["c", "rust", "session", "engine", "extension"], id="others", marks=[pytest.mark.long, pytest.mark.needs("cargo")]
-        ),
+        pytest.param(["threads", "tasks", "async_engine", "django"], id="most"),
+        pytest.param(WAYS_WITH_WORKERS, id="workers", marks=pytest.mark.long),
+        pytest.param(["sentry+django", "queue_worker"], id="sentry_and_queue", marks=pytest.mark.needs(SENTRY)),
+        pytest.param(["c", "rust", "engine", "extension"], id="others", marks=[pytest.mark.long, pytest.mark.needs("cargo")]),
     ],
 )
 def test_each_way_freezes_once(steady, tmp_path, ways):
@@ -171,7 +164,7 @@ def test_each_way_freezes_once(steady, tmp_path, ways):
 def test_random_faults(three, tmp_path):
     seed, rounds, *ways = os.environ.get("DQLITEPY_TEST_JOBS", f"{chosen_seed(1)} 20").split()
     print("seed", seed)
-    chance, ways = random.Random(int(seed)), ways or [*WAYS, *EXPLICIT_WAYS, "rust"]
+    chance, ways = random.Random(int(seed)), ways or [*WAYS, *WAYS_WITH_WORKERS, "rust"]
     faults = ["freezes", "freezes in a transaction"] * 2 + ["dies", "dies in a transaction", "leaves"]
     order = [ways[at % len(ways)] for at in range(int(rounds))]
     chance.shuffle(order)

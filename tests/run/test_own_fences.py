@@ -11,7 +11,7 @@ from .hosts import execute
 JOB = """
 import sqlite3, sys
 import libdqlitepy
-with libdqlitepy.connect(addresses=sys.argv[1]).lease("job", seconds=600) as lease:
+with libdqlitepy.connect(addresses=sys.argv[1]).hold_lease("job", seconds=600) as lease:
     db = sqlite3.connect(sys.argv[2] + lease.status().fence, uri=True)
     db.execute("CREATE TABLE t(a)")
 try:

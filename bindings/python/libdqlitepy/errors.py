@@ -138,7 +138,7 @@ def from_code(code: int, sqlite_errorcode: int, message: str | None) -> Error:
     return error
 
 
-# The names of the errors that programs for the package dqlitepy catch.
+# The names of the errors that programs for the package dqlitepy catch. Other programs catch Error or its subclasses.
 DqliteError = NodeError = ClientError = Error
 NodeStartError = NodeStopError = NodeAlreadyRunningError = NodeNotRunningError = Error
 ClientConnectionError = ClientClosedError = Error

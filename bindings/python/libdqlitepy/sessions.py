@@ -30,7 +30,7 @@ class SessionList(NamedTuple):
 
     sessions: list[SessionInfo]
     missing: dict[str, str]
-    """The address of each other member, with the reason: it does not answer, or it runs go-dqlite or version 0.2."""
+    """The address of each other member, with the reason: it does not answer, or it runs go-dqlite."""
 
 
 def parse_sessions(text: str) -> SessionList:

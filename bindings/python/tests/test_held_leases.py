@@ -1,4 +1,4 @@
-"""The explicit form of leases: the connections and engines that a lease hands out are fenced, and nothing else."""
+"""The connections and engines that a lease hands out are fenced, and nothing else."""
 
 import asyncio
 import random
@@ -11,7 +11,7 @@ import pytest
 from sqlalchemy import create_engine, event, exc
 from sqlalchemy.ext.asyncio import create_async_engine
 from sqlalchemy.pool import NullPool, QueuePool
-from support import run_python
+from support import NODE_TIMEOUT, before_timer, run_python
 from support.seeds import chosen_seed
 
 import libdqlitepy as db
@@ -67,7 +67,7 @@ def test_random_grants_agree_with_a_model(node, url, connection, pool, level):
     """A write succeeds exactly if it uses no lease's object, or one whose grant is valid."""
     chance = random.Random(chosen_seed(f"{pool}{level}"))
     engine = create_engine(url, poolclass=pool, isolation_level=level).execution_options(logging_token="derived")
-    forms = connection.hold_lease, partial(dialect.hold_lease, engine), partial(dialect.lease, engine)
+    forms = connection.hold_lease, partial(dialect.hold_lease, engine)
     unfenced = None, [lambda: write(engine), lambda: connection.executescript(INSERT)]
     grants, blocks, valid, written = [], {}, {None}, 0
     with ThreadPoolExecutor(1) as other_thread, ExitStack() as cleanup:
@@ -78,9 +78,9 @@ def test_random_grants_agree_with_a_model(node, url, connection, pool, level):
                 end()
                 valid.discard(number)
             elif action < 0.3 and name not in blocks:
-                context, stack = Context(), ExitStack()
-                held = context.run(stack.enter_context, chance.choice(forms)(name, seconds=LONG, timeout=0))
-                blocks[name] = cleanup.callback(partial(context.run, stack.close)), held.number
+                stack = cleanup.enter_context(ExitStack())
+                held = stack.enter_context(chance.choice(forms)(name, seconds=LONG, timeout=0))
+                blocks[name] = stack.close, held.number
                 valid.add(held.number)
                 grants.append((held.number, writers_of(held)))
             elif action > 0.94 and blocks:
@@ -94,8 +94,7 @@ def test_random_grants_agree_with_a_model(node, url, connection, pool, level):
                 assert connection.execute(COUNT).fetchall() == [(written,)]
 
 
-@pytest.mark.parametrize("form", ["async_hold_lease", "async_lease"])
-def test_engines_for_asyncio(node, url, connection, form):
+def test_engines_for_asyncio(node, url, connection):
     async def write_in_task(engine):
         async with engine.begin() as pooled:
             await pooled.exec_driver_sql(INSERT)
@@ -105,7 +104,7 @@ def test_engines_for_asyncio(node, url, connection, form):
 
     async def main():
         engine = create_async_engine(url)
-        async with getattr(dialect, form)(engine, url, seconds=LONG) as held:
+        async with dialect.async_hold_lease(engine, url, seconds=LONG) as held:
             assert (await held.status()).number == held.number
             await asyncio.gather(foreign(held.engine), foreign(held.engine))
             write(blocking := held.engine_for(create_engine(url)))
@@ -160,16 +159,6 @@ def test_the_engine_keeps_its_listeners_and_fences_them(node, url, connection):
     assert first in closed
 
 
-def test_a_new_grant_in_one_block_has_a_new_engine(url):
-    with dialect.lease(create_engine(url), url, seconds=LONG) as held:
-        former = held.engine
-        held.release()
-        assert held.acquire()
-        write(held.engine)
-        with refused():
-            write(former)
-
-
 def test_connections_get_the_arguments_of_the_first(node, database):
     first = db.connect(addresses=iter([node.address]), database=database, busy_timeout=3)
     with first.hold_lease(database, seconds=LONG) as held:
@@ -185,11 +174,9 @@ def test_wrong_uses(node, database, url, connection):
         reused = db.connect(node, database)
         write(sharing := create_engine(url, creator=lambda: reused))
         for message, call in (
-            ("for good", lambda: held.connect().set_lease(None)),
-            ("for good", lambda: held.connect().lease("second").acquire()),
             ("for good", lambda: held.connect().hold_lease("second")),
             ("for good", lambda: dialect.hold_lease(other.engine, "second")),
-            ("for good", dialect.lease(other.engine.execution_options(), "second").__enter__),
+            ("for good", lambda: dialect.hold_lease(other.engine.execution_options(), "second")),
             ("of its own", other.engine_for(sharing).raw_connection),
             ("libdqlitepy://", lambda: other.engine_for(create_engine("sqlite://"))),
             ("create_async_engine", lambda: dialect.hold_lease(create_async_engine(url), "second")),
@@ -203,21 +190,82 @@ def test_wrong_uses(node, database, url, connection):
         connection.hold_lease(database, timeout=0).__enter__()
 
 
-PROCESS = """
-import contextvars, os, sys, threading
-from concurrent.futures import Future, ThreadPoolExecutor
-from sqlalchemy import create_engine
-import libdqlitepy
+def test_no_lease_fences_the_connections_of_others(connection):
+    """A program that expects it fails before it writes."""
+    for owner in (db, db.Connection, aio, aio.Connection, dialect):
+        assert not {"lease", "async_lease", "set_lease", "Lease"} & set(dir(owner))
+
+
+def test_every_wait_ends_without_a_leader(address, tmp_path):
+    url = f"libdqlitepy://{address}/app.db"
+
+    async def main():
+        with db.Node(address, tmp_path):
+            blocking, waiting = db.connect(addresses=address), await aio.connect(addresses=address)
+        for hold in (blocking.hold_lease, partial(dialect.hold_lease, create_engine(url))):
+            with before_timer(NODE_TIMEOUT), pytest.raises(db.NoLeaderError), hold("job", timeout=0.1):
+                pass
+        for hold in (waiting.hold_lease, partial(dialect.async_hold_lease, create_async_engine(url))):
+            with before_timer(NODE_TIMEOUT), pytest.raises(db.NoLeaderError):
+                async with hold("job", timeout=0.1):
+                    pass
+
+    asyncio.run(main())
+
+
+AT_EXIT = """
+import asyncio, atexit, sys
+import libdqlitepy.aio
 from libdqlitepy.sqlalchemy import hold_lease
+from sqlalchemy import create_engine
+address, name, insert = sys.argv[1:]
 
-def state():
-    return threading.Thread.start, ThreadPoolExecutor.submit, Future.add_done_callback, dict(contextvars.copy_context())
+async def in_a_task():
+    connection = await libdqlitepy.aio.connect(addresses=address, database=name)
+    async with connection.hold_lease(name, seconds=600) as held, held.connect(autocommit=True) as fenced:
+        await fenced.execute(insert)
 
+@atexit.register
+def job():
+    with libdqlitepy.connect(addresses=address, database=name).hold_lease(name, seconds=600) as held:
+        held.connect().executescript(insert)
+    with hold_lease(create_engine(f"libdqlitepy://{address}/{name}"), name, seconds=600) as held, held.engine.begin() as fenced:
+        fenced.exec_driver_sql(insert)
+    asyncio.run(in_a_task())
+"""
+
+
+def test_first_leases_in_an_atexit_function(node, database, connection):
+    assert run_python(AT_EXIT, node.address, database, INSERT) == (0, "", "")
+    assert connection.execute(COUNT).fetchall() == [(3,)]
+
+
+PROCESS = """
+import asyncio, concurrent.futures.thread, contextvars, os, sys, threading
+from sqlalchemy import create_engine
+from sqlalchemy.ext.asyncio import create_async_engine
+
+def functions():
+    modules = threading, concurrent.futures, concurrent.futures.thread
+    classes = [it for module in modules for it in vars(module).values() if isinstance(it, type)]
+    return {(owner, name): it for owner in (*modules, *classes) for name, it in vars(owner).items() if callable(it)}
+
+before = functions()
+import libdqlitepy.aio, libdqlitepy.django.base
+from libdqlitepy.sqlalchemy import async_hold_lease, hold_lease
+
+async def in_a_task():
+    first = await libdqlitepy.aio.connect(addresses=sys.argv[2])
+    async with first.hold_lease("three") as three, async_hold_lease(create_async_engine(sys.argv[1]), "four") as four:
+        async with three.connect(), four.engine.connect():
+            pass
+
+asyncio.run(in_a_task())
 engine, first = create_engine(sys.argv[1]), libdqlitepy.connect(addresses=sys.argv[2])
-before = state()
+context = dict(contextvars.copy_context())
 with hold_lease(engine, "one", seconds=600) as one, first.hold_lease("two", seconds=600) as two:
     one.engine.connect().close(), two.connect().close()
-    assert state() == before
+    assert before.items() <= functions().items() and dict(contextvars.copy_context()) == context
     if os.fork() == 0:
         for connect in (one.engine.raw_connection, two.connect):
             try:

@@ -4,6 +4,7 @@ import os
 import shutil
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 from support import ROOT
@@ -49,6 +50,15 @@ def test_a_library_that_cannot_be_loaded_is_named(package):
     assert message.startswith("ImportError: DQLITEPY_LIBRARY names a file that cannot be loaded: /nowhere/libdqlitepy.so")
     (package / "libdqlitepy.so").write_text("no library")
     assert "Install the wheel for this system" in loaded(package)[-1]
+
+
+def test_a_library_that_lacks_a_function_is_refused(package):
+    lacking = package / "libdqlitepy.so"
+    lacking.write_bytes(Path(LIBRARY).read_bytes().replace(b"dqlitepy_session_run_whole\0", b"dqlitepy_session_run_other\0"))
+    message = loaded(package)[-1]
+    assert message.startswith(f"ImportError: {lacking} is older than this package: ")
+    assert "dqlitepy_session_run_whole" in message
+    assert message.endswith("Install both from one release.")
 
 
 @pytest.mark.skipif(os.path.exists("/usr/local/lib/libdqlitepy.so"), reason="the library is installed on this system")

@@ -2,8 +2,6 @@
 
 import asyncio
 import http.client
-import threading
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from contextvars import Context, copy_context
 
@@ -114,19 +112,6 @@ def test_a_pools_thread_is_no_part_of_the_transaction_in_which_it_starts(connect
         job = queued(connection, pool, lambda: copy_context().run(write, connection.transaction(), 1))
         raise ZeroDivisionError
     assert (job.result(), stored(other)) == (None, [1])
-
-
-def test_threads_that_start_under_a_lease_work_after_it(connection, other):
-    has_ended = threading.Event()
-    with ThreadPoolExecutor(1) as pool:
-        with connection.lease("threads"):
-            pool.submit(int).result()
-            service = threading.Thread(target=lambda: has_ended.wait(60) and write(connection, 2))
-            service.start()
-        pool.submit(write, connection, 1).result()
-    has_ended.set()
-    service.join()
-    assert stored(other) == [1, 2]
 
 
 @pytest.mark.parametrize("is_wrapped", [False, True])

@@ -130,8 +130,8 @@ def test_readers_need_permission_and_get_no_lease(address, tmp_path, is_allowed)
     directory = next(tmp_path.glob("127.*/"))
     reader = db.Tls(next(tmp_path.glob("reports/*.crt")), next(tmp_path.glob("reports/*.key")))
     with db.Node(address, directory, extensions=[VEC], reader_extensions=is_allowed) as node:
-        with (owner := db.connect(node)).lease("job"):
-            owner.execute("CREATE TABLE t AS SELECT vec_length('[1]') AS a")
+        with db.connect(node).hold_lease("job") as held:
+            held.connect().executescript("CREATE TABLE t AS SELECT vec_length('[1]') AS a")
         db.set_tls(reader)
         try:
             connection = db.connect(addresses=address, detect_types=db.PARSE_DECLTYPES)
@@ -139,7 +139,7 @@ def test_readers_need_permission_and_get_no_lease(address, tmp_path, is_allowed)
             db.set_tls(None)
         assert connection.describe("SELECT a FROM t").columns[0].table == "t"
         with pytest.raises(db.OperationalError, match="read"):
-            connection.lease("job").acquire()
+            connection.hold_lease("job").__enter__()
         if is_allowed:
             assert connection.execute("SELECT vec_length('[1]')").fetchall() == [(1,)]
         else:

@@ -151,9 +151,9 @@ def test_a_handover_waits_only_once_for_a_promotion_that_is_stuck(tmp_path):
 @pytest.mark.parametrize("shared", [False, True])
 def test_a_wait_for_a_lease_ends_with_the_node(address, tmp_path, shared):
     with ThreadPoolExecutor(1) as pool, db.Node(address, tmp_path, shared=shared) as node:
-        holder, candidate = (db.connect(node).lease("job", seconds=600, timeout=NODE_TIMEOUT) for _ in range(2))
-        assert holder.acquire()
-        waiting = pool.submit(candidate.acquire)
+        holder, candidate = (db.connect(node).hold_lease("job", seconds=600, timeout=NODE_TIMEOUT) for _ in range(2))
+        holder.__enter__()
+        waiting = pool.submit(candidate.__enter__)
         assert wait([waiting], A_WHILE).not_done
         node.close()
         with pytest.raises(db.OperationalError, match="destroyed"):

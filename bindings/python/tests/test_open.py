@@ -313,7 +313,6 @@ def test_a_child_continues_with_the_settings_and_the_restriction(process):
     [
         "c.execute('INSERT INTO t VALUES (2)')",
         "c.execute('CREATE TEMP TABLE t (a)')",
-        "lease = c.lease('job').__enter__()",
         "held = c.hold_lease('job').__enter__(); c = held.connect()",
     ],
 )

@@ -14,6 +14,7 @@ from support import free_address, wait_until
 
 import libdqlitepy as db
 from libdqlitepy._driver import spares
+from libdqlitepy._library import check, lib
 
 other, pool, run = shared_connections.other, shared_connections.pool, shared_connections.run  # fixtures
 
@@ -294,12 +295,12 @@ def write_on_spare(connection, value):
 
 def test_a_spare_has_the_fence_of_its_connection(connection, other):
     write_on_spare(connection, 1)
-    with other.lease("job") as lease:
-        connection.set_lease(lease)
+    with other.hold_lease("job") as lease:
+        check(lib.dqlitepy_session_set_lease(connection._open(), lease._handle))
         write_on_spare(connection, 2)
     with pytest.raises(db.LeaseLostError):
         write_on_spare(connection, 3)
-    connection.set_lease(None)
+    check(lib.dqlitepy_session_set_lease(connection._open(), 0))
     write_on_spare(connection, 4)
     assert stored(other) == [1, 2, 4]
 

@@ -1,10 +1,9 @@
-"""The explicit form of a lease for SQLAlchemy, which hands out engines with pools of their own."""
+"""The leases of SQLAlchemy, which hand out engines with pools of their own."""
 
 from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from sqlalchemy import event
@@ -18,7 +17,6 @@ from libdqlitepy._leases.held import Fence, Hold, Issuer
 if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncEngine
 
-T = TypeVar("T")
 E = TypeVar("E", bound="Engine | AsyncEngine")
 Other = TypeVar("Other", bound="Engine | AsyncEngine")
 
@@ -57,7 +55,7 @@ class EngineIssuer(Issuer, Generic[E]):
         """Returns such a copy of another engine of the same cluster, synchronous or not. Since 0.7.0."""
         fence = self._granted_fence()
         if engine not in fence.engines:
-            check_engine(engine)
+            _check_engine(engine)
             original: Any = engine
             fenced = _FencedEngine(getattr(original, "sync_engine", original), fence)
             fence.engines.setdefault(engine, fenced if isinstance(engine, Engine) else type(original)(fenced))
@@ -68,14 +66,31 @@ class HeldEngineLease(EngineIssuer[Engine], Hold):
     """The result of hold_lease. `with` acquires the lease, and releases it at its end. Since 0.7.0."""
 
     def _connect(self, wait: Wait) -> None:
-        with_session(self._original, wait, self._open)
+        def attempt() -> None:
+            with self._original.connect() as connection:
+                self._open(_session_of(connection.connection))
+
+        wait.connect(attempt)
 
 
 class AsyncHeldEngineLease(EngineIssuer["AsyncEngine"], AsyncHold):
     """The result of async_hold_lease. `async with` acquires the lease, and releases it at its end. Since 0.7.0."""
 
     async def _connect(self, wait: Wait) -> None:
-        await with_async_session(self._original, wait, self._open)
+        async def attempts() -> None:
+            while True:
+                try:
+                    async with self._original.connect() as connection:
+                        return self._open(_session_of(await connection.get_raw_connection()))
+                except Exception as error:
+                    if not wait.allows_retry(error):
+                        raise
+                await asyncio.sleep(POLL_SECONDS)
+
+        try:
+            await asyncio.wait_for(attempts(), None if math.isinf(wait.timeout) else wait.for_connecting)
+        except asyncio.TimeoutError:
+            raise wait.no_connection() from None
 
 
 def hold_lease(
@@ -85,7 +100,7 @@ def hold_lease(
 
     The block commits its own transactions. The other arguments are those of libdqlitepy.Connection.hold_lease.
     """
-    check_engine(engine, is_async=False)
+    _check_engine(engine, is_async=False)
     held = HeldEngineLease(name, seconds, holder, timeout)
     held._original = engine
     return held
@@ -95,48 +110,19 @@ def async_hold_lease(
     engine: AsyncEngine, name: str, *, seconds: float = 10, holder: str | None = None, timeout: float | None = None
 ) -> AsyncHeldEngineLease:
     """As hold_lease(), for `async with` and an engine of `create_async_engine`. Since 0.7.0."""
-    check_engine(engine, is_async=True)
+    _check_engine(engine, is_async=True)
     held = AsyncHeldEngineLease(name, seconds, holder, timeout)
     held._original = engine
     return held
 
 
-def check_engine(engine: Any, *, is_async: bool | None = None) -> None:
+def _check_engine(engine: Any, *, is_async: bool | None = None) -> None:
     if not hasattr(engine, "pool") or engine.dialect.driver != "libdqlitepy":
         raise errors.ProgrammingError(f"a lease needs an engine with a libdqlitepy:// URL, not {engine!r}")
     if is_async not in (None, engine.dialect.is_async):
-        raise errors.ProgrammingError(
-            "hold_lease() and lease() go with create_engine, and async_hold_lease() and async_lease() with create_async_engine"
-        )
+        raise errors.ProgrammingError("hold_lease() goes with create_engine, and async_hold_lease() with create_async_engine")
     if name := engine.get_execution_options().get(_LEASE_OPTION):
         raise errors.ProgrammingError(f"the engine keeps the fence of the lease {name!r} for good: use the original engine")
-
-
-def with_session(engine: Engine, wait: Wait, function: Callable[[int], T]) -> T:
-    """Calls a function with the handle of one of the engine's sessions, as soon as it can connect."""
-
-    def attempt() -> T:
-        with engine.connect() as connection:
-            return function(_session_of(connection.connection))
-
-    return wait.connect(attempt)
-
-
-async def with_async_session(engine: AsyncEngine, wait: Wait, function: Callable[[int], T]) -> T:
-    async def attempts() -> T:
-        while True:
-            try:
-                async with engine.connect() as connection:
-                    return function(_session_of(await connection.get_raw_connection()))
-            except Exception as error:
-                if not wait.allows_retry(error):
-                    raise
-            await asyncio.sleep(POLL_SECONDS)
-
-    try:
-        return await asyncio.wait_for(attempts(), None if math.isinf(wait.timeout) else wait.for_connecting)
-    except asyncio.TimeoutError:
-        raise wait.no_connection() from None
 
 
 def _session_of(pooled: Any) -> int:

@@ -1,4 +1,4 @@
-"""The explicit form of a lease for asyncio. Its short calls run on the loop's executor, and its wait on the loop."""
+"""A lease for asyncio. Its short calls run on the loop's executor, and its wait on the loop."""
 
 from __future__ import annotations
 
@@ -7,17 +7,10 @@ import os
 from typing import TypeVar
 
 from libdqlitepy._binding.aio_shield import in_executor, on_thread
-from libdqlitepy._leases.candidate import POLL_SECONDS, Candidate, LeaseStatus, Wait
+from libdqlitepy._leases.candidate import POLL_SECONDS, LeaseStatus, Wait
 from libdqlitepy._leases.held import Fence, Issuer
 
 H = TypeVar("H", bound="AsyncHold")
-
-
-async def wait_for_grant(lease: Candidate, wait: Wait) -> bool:
-    # A cancelled attempt runs to its end, because it could otherwise succeed after the release.
-    while (is_held := await on_thread(None, lease._attempt, wait)) is None:
-        await asyncio.sleep(POLL_SECONDS)
-    return is_held
 
 
 class AsyncHold(Issuer):
@@ -34,7 +27,10 @@ class AsyncHold(Issuer):
         wait = self._begin_only_block()
         await self._connect(wait)
         try:
-            if not await wait_for_grant(self, wait):
+            # A cancelled attempt runs to its end, because it could otherwise succeed after the release.
+            while (is_held := await on_thread(None, self._attempt, wait)) is None:
+                await asyncio.sleep(POLL_SECONDS)
+            if not is_held:
                 raise self._taken()
             self._fence = Fence(self)
         except BaseException:

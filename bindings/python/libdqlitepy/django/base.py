@@ -22,10 +22,10 @@ from django.db.transaction import TransactionManagementError
 from django.db.utils import DatabaseErrorWrapper
 
 from libdqlitepy import register_vfs
-from libdqlitepy._turns.grants import OUTSIDE_THE_BLOCK, Grant, ties
 from libdqlitepy.django.client import DatabaseClient
 from libdqlitepy.django.creation import DatabaseCreation
-from libdqlitepy.django.leases import LeaseLostError, grants_of
+from libdqlitepy.django.grants import OUTSIDE_THE_BLOCK, Grant, grants_of, ties
+from libdqlitepy.django.leases import LeaseLostError
 from libdqlitepy.django.options import extension_options
 
 # SQLite's texts for the codes that the extension returns.

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import os
 import sqlite3
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
@@ -17,14 +18,11 @@ from django.db.transaction import TransactionManagementError
 from django.utils.asyncio import async_unsafe
 
 from libdqlitepy import errors
-from libdqlitepy._leases.candidate import Wait
-from libdqlitepy._leases.lease import Lease
+from libdqlitepy._leases.candidate import Candidate, LeaseStatus, Wait
 from libdqlitepy._library import lib
-from libdqlitepy._turns.grants import Grant, PoolName, caller, grants
+from libdqlitepy.django.grants import Grant, caller, grants, grants_of, join, leave
 
 __all__ = ["LeaseLostError", "lease"]
-
-_pools: dict[str, PoolName] = {}
 
 
 class LeaseLostError(OperationalError, errors.LeaseLostError):
@@ -33,15 +31,14 @@ class LeaseLostError(OperationalError, errors.LeaseLostError):
     code = errors.LEASE_LOST
 
 
-def grants_of(alias: str) -> frozenset[Grant]:
-    """Returns the grants that fence the caller's work on a database."""
-    return frozenset(grant for grant in grants() if _pools.get(alias) in grant.targets)
-
-
-class _Lease(Lease):
-    """Adds the text of the fence to each grant."""
+class _Lease(Candidate):
+    """What lease() gives to its block."""
 
     _fence = ""
+
+    def status(self) -> LeaseStatus | None:
+        """Asks the leader who has the lease; None if it is free."""
+        return self._status()
 
     def _ask(self, wait_ms: int) -> int:
         number = super()._ask(wait_ms)
@@ -51,10 +48,37 @@ class _Lease(Lease):
         self._fence = status.fence
         return number
 
-    def _begin_grant(self) -> Grant:
-        grant = super()._begin_grant()
-        grant.fence = self._fence
-        return grant
+    @contextmanager
+    def _held(self, wait: Wait, aliases: list[str]) -> Iterator[None]:
+        try:
+            if not self._wait_for_grant(wait):
+                raise self._taken()
+            grant, has_failed = Grant(self.name, self._fence, aliases), True
+            try:
+                join(grant)
+                yield
+                # A framework may run a generator's steps in copies of a context. Then no connection has seen the grant.
+                if not grant.has_ended and grant not in grants():
+                    raise errors.ProgrammingError(
+                        f"the block of the lease {self.name!r} began in another context, so its work was not fenced: put the "
+                        "with statement into the function that does the work"
+                    )
+                has_failed = False
+            finally:
+                self._end_grant(grant, has_failed=has_failed)
+        finally:
+            if self._process == os.getpid():
+                self._give_up()
+
+    def _end_grant(self, grant: Grant, *, has_failed: bool) -> None:
+        """Makes the grant's work late, except for the code that has acquired it."""
+        if not grant.has_ended and self.remaining:
+            if grant.caller is caller():
+                grant.has_ended_orderly = not has_failed
+            else:
+                grant.aliases.clear()  # the context that began the block is out of reach, and has to continue
+        grant.is_released = True
+        leave(lambda other: other is grant)
 
 
 @contextmanager
@@ -65,37 +89,38 @@ def lease(
     holder: str | None = None,
     timeout: float | None = None,
     using: str | Sequence[str] | None = None,
-) -> Iterator[Lease]:
+) -> Iterator[_Lease]:
     """Holds a lease in `with` or as a decorator, and fences each connection that the block or its tasks and threads use.
 
     `using` names the aliases to fence, which belong to one cluster; default: all that have this backend. The other arguments
     are those of libdqlitepy.Connection.hold_lease. Blocks of different leases can be nested. A block has SQLite connections
     of its own, so it cannot use earlier cursors or temporary tables. With `timeout=0` the call still waits for its node and a
-    leader, as any connection does. Since 0.6.0.
+    leader, as any connection does. The block gets an object with `number`, `remaining` and `status()`. Since 0.6.0.
     """
     wait, databases = Wait(timeout), async_unsafe(_databases)(using)
     if any(database.has_transaction() for database in databases):
         raise TransactionManagementError("a lease cannot be acquired inside a transaction: put atomic() inside its block")
     if any(grant.name == name and grant.caller is caller() and not grant.has_ended for grant in grants_of(databases[0].alias)):
         raise errors.ProgrammingError(f"this block has the lease {name!r} already")
-    pools = [_pools.setdefault(database.alias, PoolName()) for database in databases]
     parameters = databases[0].get_connection_params()
 
-    def create() -> Lease:
+    def create() -> _Lease:
+        candidate = _Lease(name, seconds, holder, timeout)
         with closing(sqlite3.connect(**parameters)) as connection:
             session = _open_session(connection)
         try:
-            return _Lease(session, name, seconds, holder, timeout, pools=pools)
+            candidate._open(session)
         finally:
             lib.dqlitepy_session_close(session)
+        return candidate
 
     with ExitStack() as stack:
         with databases[0].wrap_database_errors:
             # A job that tries once may have to start its node first, which can take long on every run.
-            candidate = wait.connect(create) if wait.timeout else create()
+            held = wait.connect(create) if wait.timeout else create()
         for database in databases:
             stack.callback(database.follow_grants)
-        held = stack.push(candidate._enter(wait))
+        stack.enter_context(held._held(wait, [database.alias for database in databases]))
         for database in databases:
             database.follow_grants()  # at once, for code that uses `connection.connection`
         yield held
@@ -118,7 +143,7 @@ def _open_session(connection: sqlite3.Connection) -> int:
     closer = cast(lib.dqlitepy_session_close, c_void_p).value  # tells this copy of the library from others
     answer = connection.execute(f"PRAGMA dqlitepy_session = '{closer}'").fetchone()
     if not answer:
-        raise errors.NotSupportedError("Django's leases need the extension of libdqlitepy 0.6 or later")
+        raise errors.NotSupportedError("a lease needs a replicated database, but this connection has a local file")
     code, _, result = answer[0].partition(" ")
     if int(code):
         raise errors.from_code(int(code), 0, result)
