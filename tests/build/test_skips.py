@@ -1,4 +1,4 @@
-"""A missing tool skips its tests, CI fails on such a skip, and a run takes the cases that apply to it."""
+"""A missing tool skips its tests, and CI fails on such a skip."""
 
 import os
 import re
@@ -35,7 +35,7 @@ def test_a_ruby_without_its_gem_is_a_skip_that_only_ci_refuses(tmp_path):
         ("wheel: skipped, the reason is above", True),
         ("== style of C: skipped, the reason is above", True),
         ("turn: skip wakeups: a benchmark: make bench-counts", False),
-        ("SKIPPED [2] tests/cluster/test_doubt.py:9: DQLITEPY_OLD_PROGRAM names no build of 0.2", False),
+        ("SKIPPED [2] tests/cluster/test_doubt.py:9: DQLITEPY_EARLIER_PROGRAM names no earlier release", False),
         ("basic: 7 passed, 0 failed, 0 skipped", False),
     ],
     ids=range(7),
@@ -52,26 +52,6 @@ def test_a_check_of_the_packages_reports_each_part_that_lacks_its_tool(tmp_path,
     for part in parts:
         (tmp_path / "log").write_bytes(subprocess.check_output(["bash", "-c", f"PATH=/nonexistent\n{part}"]))
         assert judge(tmp_path / "log", strict=True).returncode == 1, part
-
-
-@pytest.mark.parametrize(("release", "chosen"), [("0.2.0", "ab"), ("0.3.1", "abd"), ("0.4.0", "acd"), ("0.10.0", "ac")])
-def test_a_release_gets_the_cases_that_apply_to_it(tmp_path, release, chosen):
-    ranges = {"a": "", "b": "until='0.3'", "c": "since='0.4'", "d": "since='0.3', until='0.4'"}
-    cases = "".join(f"@pytest.mark.release({versions})\ndef test_{name}(): pass\n" for name, versions in ranges.items())
-    (tmp_path / "test_it.py").write_text(f"import pytest\n{cases}")
-    command = [sys.executable, "-m", "pytest", "--collect-only", "-q", "-p", "support.selection", "--release", release]
-    command += ["--mixed-versions", "only"]
-    assert re.findall(r"::test_(.)", subprocess.check_output(command, cwd=tmp_path, text=True)) == list(chosen)
-
-
-@pytest.mark.parametrize(("release", "chosen"), [("0.2.0", "a"), ("0.3.0", ""), ("0.4.0", "b")])
-def test_the_part_older_runs_a_case_only_with_its_newest_release(tmp_path, release, chosen):
-    cases = "".join(f"@pytest.mark.release(until='{to}')\ndef test_{name}(): pass\n" for name, to in (("a", 0.2), ("b", 0.4)))
-    needs_build = "pytestmark = pytest.mark.skipif(False, reason='CLUSTER_EARLIER_LIBRARY')"
-    (tmp_path / "test_it.py").write_text(f"import pytest\n{needs_build}\n{cases}")
-    command = [sys.executable, "-m", "pytest", "--collect-only", "-q", "-p", "support.selection", "--release", release]
-    done = subprocess.run([*command, "--part", "older"], cwd=tmp_path, capture_output=True, text=True)
-    assert "deselected" in done.stdout and re.findall(r"::test_(.)", done.stdout) == list(chosen)
 
 
 def test_a_resumed_run_repeats_only_the_cases_that_did_not_pass(tmp_path):

@@ -86,8 +86,6 @@ class History:
     deadline: float
     writes: list[Operation] = field(default_factory=list)
     """The operations that compete for the same write locks, with any outcome."""
-    older: set[int] = field(default_factory=set)
-    """The hosts that run an earlier release."""
     is_busy: bool = False
     """The machine may stall any process."""
 
@@ -109,8 +107,6 @@ class History:
         own = {event.kind for event in during if host in event.hosts and failed.writer.startswith("node")}
         if failed.code == STALE:
             return "a read that allows only the own copy" if failed.op in READS else None
-        if host in self.older:
-            return "a client of an earlier release"
         # A handle from before a stop reports it with its next call.
         if "stop" in own or (failed.code in (SHUTDOWN, STOPPED) and self.has_followed("stop", failed)):
             return "its own node stopped"
@@ -134,8 +130,6 @@ class History:
         if any(event.began <= failed.ended and failed.began <= event.healed for event in faults):
             return "a transaction met a fault"
         changes = [event for event in during if event.kind in PLANNED and failed.code != RETRY]
-        if changes and self.older:
-            return "a planned change beside an earlier release"
         # A call that the drain holds up does not make its transaction a long one.
         if changes and failed.called - failed.began > DRAIN:
             return "a transaction outlasted a planned change"
@@ -169,9 +163,6 @@ class History:
             # A writer before it in the queue. A lock that is held without a commit is no reason.
             if other.outcome == DONE and other.began < failed.called + 0.1 < other.ended:
                 yield other.ended - TURN, other.ended
-            # 0.5 waits 5 s for a lost lock, and keeps the locks of its other databases meanwhile.
-            if host_of(other) in self.older and LOST_IN_EXTENSION[0] in (other.error or ""):
-                yield other.called, other.ended
             # The kernel answers for a paused process, so it keeps its locks, unless they end with its leadership.
             for pause in pauses:
                 if host_of(other) in pause.hosts and other.began < (pause.began + pause.ended) / 2 < other.ended:

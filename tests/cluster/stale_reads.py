@@ -1,8 +1,5 @@
-"""The reader and the earlier library of the cases that look for stale reads."""
+"""The reader of the cases that look for stale reads."""
 
-import os
-
-import pytest
 from support import wire
 
 BACK = 30.0
@@ -16,7 +13,3 @@ class Reader(wire.Wire):
         self.socket = net.dial(source, target)
         self.send(wire.VERSION)
         self.open()
-
-
-EARLIER = os.environ.get("CLUSTER_EARLIER_LIBRARY")
-needs_earlier = pytest.mark.skipif(not EARLIER, reason="CLUSTER_EARLIER_LIBRARY names no libdqlitepy.so of an earlier release")

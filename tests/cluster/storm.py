@@ -24,7 +24,7 @@ that libdqlitepy.so, and with `--go-dqlite` it is a dqlite-demo.
 `--rtt 20` delays the links by about that round trip, each by another amount, so that some followers get entries late.
 Each host then has a second process, which reads the node's copy through the extension and outlives its kills.
 Most writes of the kind "flag" change nothing, and "sqlite_vacuum" and "sqlite_shrink" run VACUUM.
-The kinds that begin with "sqlite_" use the extension through Python's sqlite3, unless a member is older than 0.5. The extension then starts the
+The kinds that begin with "sqlite_" use the extension through Python's sqlite3, unless a member is go-dqlite. The extension then starts the
 nodes; it is only a client if they need options that a marker lacks: with an even number, `--snapshots` or `--shared`.
 `--tls` encrypts all connections; its certificates come from the program of `make shell`. TMPDIR says where records and
 databases are. Exit code 0 if every check holds, 1 if one does not, 77 if clusters cannot be tested here. Prints the seed,
@@ -200,11 +200,6 @@ class Members:
     rtt: float = 0
     shared: bool = False
 
-    @property
-    def are_recent(self):
-        """Whether all run 0.5 or later."""
-        return not self.go_dqlite and (not self.earlier or b"dqlitepy_lease_" in self.earlier.read_bytes())
-
 
 def is_ours(node):
     return not isinstance(node, GoMember)
@@ -284,8 +279,7 @@ class Storm:
             return OF_NEIGHBOURS if node.number else ("remote",)
         if node in self.siblings:
             return [kind for kind in OF_SIBLINGS if kind in self.load]
-        # A slow reader of 0.5 blocks all writers.
-        return [kind for kind in self.load if kind != "remote" and (kind != "sqlite_report" or node.library == harness.LIBRARY)]
+        return [kind for kind in self.load if kind != "remote"]
 
     def start_writers(self, node):
         for kind in self.kinds_of(node):
@@ -527,8 +521,8 @@ class Storm:
             self.start_writers(one)
 
     def do_lone(self, fault, victims, rng):
-        """The only writing host does not reach another follower, which its leadership would cut off. A leader of 0.5 does that."""
-        if self.has_extension and not self.members.earlier:
+        """The only writing host does not reach another follower, which its leadership would cut off."""
+        if self.has_extension:
             with self.broken_links(victims[0], victims[1:]):
                 self.write_alone(victims[0], fault.lasts)
                 self.hurry(["rows", "sqlite_rows"], victims)
@@ -536,7 +530,7 @@ class Storm:
 
     def do_distant(self, fault, victims, rng):
         """A job on a distant host may take the leadership, but must not keep it."""
-        if self.has_extension and self.members.rtt and not self.members.earlier:
+        if self.has_extension and self.members.rtt:
             self.net.shape(victims[0].number, rtt=200)
             self.write_alone(victims[0], fault.lasts)
             until = time.monotonic() + RETURN
@@ -649,7 +643,7 @@ class Storm:
             parts = Counter(row["k"] for row in self.cluster[1].open_db(db).query("SELECT k FROM parts"))
             whole = [one for kind in IN_ALL_DATABASES for one in records[kind] if one.outcome == checkers.DONE]
             outcome.wrong += [f"{db}: lost or doubled: {one}" for one in whole if parts[one.details["keys"][0]] != 1]
-        if self.members.are_recent:
+        if not self.members.go_dqlite:
             self.check_availability(operations, outcome, busy)
         self.count_unknown(records["counter"], outcome)
         outcome.wrong += self.too_slow(operations)
@@ -664,12 +658,11 @@ class Storm:
         return [f"{SALES_DATABASE}: node {leader.number}: {fault}" for fault in wrong]
 
     def check_availability(self, operations, outcome, busy):
-        older = {node.number for node in self.cluster.nodes if node.library != harness.LIBRARY}
         writes = [one for one in operations if one.op not in availability.READS]
         failures = sorted((one for one in operations if one.code), key=lambda one: one.ended)
         # A sale waits only for other sales, and holds up nobody else.
         sales, others = (
-            availability.History(self.events, CALL, [one for one in writes if (one.op == "sale") == is_sale], older, busy)
+            availability.History(self.events, CALL, [one for one in writes if (one.op == "sale") == is_sale], busy)
             for is_sale in (True, False)
         )
         for operation in failures:
@@ -777,7 +770,7 @@ def too_little(outcome, load):
 
 def storm(seed, seconds, nodes, work, load=LOAD, faults=None, say=print, members=Members(), pace=1.0, busy=False, calm=0.0):
     """One run; the outcome."""
-    if not members.are_recent:  # the extension needs a recent leader
+    if members.go_dqlite:  # the extension needs a leader of ours
         load = {kind: writers for kind, writers in load.items() if not kind.startswith(SQLITE)}
     network = SlowLinks if members.rtt else Namespaces
     with harness.Cluster(work, nodes - members.go_dqlite, options={"voters": nodes} if nodes % 2 == 0 else None, network=network) as cluster:

@@ -174,9 +174,9 @@ def test_a_cluster_of_an_earlier_version_gets_one_id_and_keeps_it(site):
 
 
 @pytest.mark.long
-@pytest.mark.skipif("DQLITEPY_OLD_PROGRAM" not in os.environ, reason="DQLITEPY_OLD_PROGRAM names no earlier build")
+@pytest.mark.skipif("DQLITEPY_EARLIER_PROGRAM" not in os.environ, reason="DQLITEPY_EARLIER_PROGRAM names no earlier build")
 def test_members_are_upgraded_and_downgraded_one_by_one(site):
-    old = Path(os.environ["DQLITEPY_OLD_PROGRAM"])
+    old = Path(os.environ["DQLITEPY_EARLIER_PROGRAM"])
     hosts = site.add("a", "b", "c")
     for host in hosts:
         host.serve(hosts, program=old)
@@ -187,14 +187,12 @@ def test_members_are_upgraded_and_downgraded_one_by_one(site):
         for host in hosts:
             assert host.stop() == 0
             host.serve(hosts, **settings)
-            host.wait_for("/healthz" if settings else "/readyz")
+            host.wait_for("/readyz")
             site.sql(hosts, "INSERT INTO t VALUES (1)")
             assert site.client.run(addresses(hosts), "app.db", "INSERT INTO t VALUES (1)", program=old).returncode == 0
-            # A follower confirms the pinned id for a leader that knows none.
             if seen and host is not hosts[-1]:
                 wait_until(lambda: site.voters(hosts) == 3, WAIT, "three voters")
                 site.sql(f"{addresses(hosts)},cluster_id={min(seen)}", "SELECT 1")
-        if not settings:
-            seen.add(common_id(site, hosts))
+        seen.add(common_id(site, hosts))
     assert len(seen) == 1
     assert site.sql(hosts, "SELECT count(*) FROM t") == "18"

@@ -1,12 +1,10 @@
 """A member that may have lost acknowledged writes does not vote until that is safe. The members run on the loopback network."""
 
 import json
-import os
 import re
 import shutil
 import socket
 import struct
-from pathlib import Path
 
 import pytest
 from support import wait_until, wire
@@ -336,31 +334,3 @@ def test_a_leader_notices_a_copy_of_the_same_run(three, tmp_path):
     follower.serve()
     follower.wait_for_log("is in doubt")
     assert_healed(three)
-
-
-@pytest.mark.long
-@pytest.mark.skipif("DQLITEPY_OLD_PROGRAM" not in os.environ, reason="DQLITEPY_OLD_PROGRAM names no build of 0.2")
-@pytest.mark.release(until="0.2")
-def test_it_waits_and_heals_beside_members_of_0_2(three):
-    old = Path(os.environ["DQLITEPY_OLD_PROGRAM"])
-    a, b, c = three.nodes
-    write_without(three, c)
-    flip_bit(b, 10)
-    b.serve()
-    c.serve(program=old)
-    wait_until_it_waits_for(three, b, a)
-    assert_no_leader([b, c])
-    (a.dir / "in-doubt").write_text("may have lost: entries\nwhich 0.2 ignores\n")
-    a.serve(program=old)
-    a.wait_for_log(" serves ")
-    (a.dir / "in-doubt").unlink(missing_ok=True)  # the last build of 0.2 removes it itself
-    assert_healed(three)
-
-    three.make_leader(a)
-    insert(three.nodes, range(ROWS, ROWS + 5))
-    three.settle()
-    kill(b)
-    flip_bit(b, ROWS + 2)
-    b.serve()
-    b.wait_for_log("no longer in doubt")
-    assert_healed(three, rows=ROWS + 5)

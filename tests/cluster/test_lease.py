@@ -11,10 +11,11 @@ from pathlib import Path
 import pytest
 from support import before_timer, wait_until, wire
 from support.harness import OK
+from support.releases import EARLIER, needs_earlier
 
 from . import heartbeats
 from .member_lists import one_has_not_heard_of_its_promotion
-from .stale_reads import BACK, EARLIER, QUERY, Reader, needs_earlier
+from .stale_reads import BACK, QUERY, Reader
 
 # A follower that has had no beat gives its leader up after a third of its own election timeout, so that cannot last minutes.
 ELECTION_TIMEOUT = 18
@@ -129,7 +130,6 @@ def last_index(node):
 
 
 @pytest.mark.long
-@pytest.mark.release(since="0.3")  # the leaders of 0.2 prove their lease with entries
 def test_reads_without_a_lease_write_nothing(three):
     before = last_index(three[1])
     for _ in range(5):

@@ -11,9 +11,10 @@ from support.harness import OK
 from support.network import PORT, run
 
 from support import wire
+from support.releases import EARLIER, needs_earlier
 
 from . import heartbeats
-from .stale_reads import BACK, EARLIER, QUERY, Reader, needs_earlier
+from .stale_reads import BACK, QUERY, Reader
 
 READERS = 10
 
@@ -172,7 +173,6 @@ def test_a_leader_that_is_cut_off_reads_nothing_old(cluster, capsys):
 @needs_earlier
 @pytest.mark.parametrize("leads", [True, False])
 def test_nor_does_one_amid_members_of_an_earlier_release(cluster, capsys, leads):
-    """An earlier leader relies on a long lease, and an earlier voter promises nothing."""
     three = cluster(3)
     three[1].library = Path(EARLIER)
     three.start().make_leader(three[1] if leads else three[2])

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 from support import wait_until, wire
 from support.harness import SLOW_TIMERS
+from support.releases import EARLIER, needs_earlier
 
 from .own_copy import connect, fresh_index, question, with_table
-from .stale_reads import EARLIER, needs_earlier
 
 NOTICE = "note 10"
 WRITE = "UPDATE t SET a = a + 1"

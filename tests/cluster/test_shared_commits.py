@@ -221,7 +221,6 @@ def test_each_fault_in_each_mix(bank):
 
 
 @pytest.mark.long
-@pytest.mark.release(since="0.8")
 @pytest.mark.skipif(not EARLIER, reason="CLUSTER_EARLIER_LIBRARY names no earlier release")
 def test_with_a_member_of_an_earlier_release(bank):
     bank.open(old_hosts=[1])

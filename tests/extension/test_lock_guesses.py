@@ -142,7 +142,6 @@ def test_a_frozen_reader_yields_to_a_session(node, path, other, is_locked):
 
 
 @pytest.mark.long
-@pytest.mark.release(since="0.3")
 @pytest.mark.skipif("CLUSTER_EARLIER_LIBRARY" not in os.environ, reason="CLUSTER_EARLIER_LIBRARY names no earlier release")
 def test_a_reader_releases_the_lock_of_an_earlier_leader(tmp_path):
     with Cluster(tmp_path, 1, listed=False) as cluster:

@@ -284,7 +284,6 @@ def test_with_faults_cold_pages_and_concurrent_writers(tmp_path, mode, seed):
 
 
 @pytest.mark.long
-@pytest.mark.release(since="0.7")
 @pytest.mark.skipif("CLUSTER_EARLIER_LIBRARY" not in os.environ, reason="CLUSTER_EARLIER_LIBRARY names no earlier release")
 @pytest.mark.parametrize("mode", ["memory", "file"])
 def test_under_changing_leaders_of_two_releases(tmp_path, monkeypatch, mode):

@@ -70,7 +70,6 @@ def test_inserts_that_run_without_foreign_keys_do_not_each_send_all_later_ones(n
 
 
 @pytest.mark.long
-@pytest.mark.release(since="0.6")
 @pytest.mark.skipif("CLUSTER_EARLIER_LIBRARY" not in os.environ, reason="CLUSTER_EARLIER_LIBRARY names no earlier release")
 def test_a_leader_of_an_earlier_release_runs_no_write_after_a_failed_one(tmp_path):
     with Cluster(tmp_path, 1, listed=False) as cluster:

@@ -180,15 +180,10 @@ def copy(tmp_path, address):
 @pytest.mark.long
 @pytest.mark.skipif("CLUSTER_EARLIER_LIBRARY" not in os.environ, reason="CLUSTER_EARLIER_LIBRARY names no earlier release")
 def test_an_earlier_release_judges_damage_alike(copy, tmp_path, address):
-    """It loads the log with dqlite's own code."""
     earlier = os.environ["CLUSTER_EARLIER_LIBRARY"]
-    if b"dqlitepy_node_set_storage" not in Path(earlier).read_bytes():
-        pytest.skip("the cases use the Python package, which needs a library of 0.3 or later")
     arguments = (copy, tmp_path / "place", address, os.environ.get("DAMAGE_SEED", str(chosen_seed(2))), CASE_COUNT, 2 * CASE_COUNT)
     for ours, theirs in zip(run(*arguments), run(*arguments, variables={"DQLITEPY_LIBRARY": earlier}), strict=True):
-        # Before 0.9, a log that had lost its end looked whole without these files.
-        if not {"manifest", ".probe"} & ours["damaged"].keys():
-            assert ours.get("rows") == theirs.get("rows"), (ours, theirs)
+        assert ours.get("rows") == theirs.get("rows"), (ours, theirs)
 
 
 def rows_of(node):
@@ -480,10 +475,10 @@ def test_go_dqlite_runs_in_between(go, tmp_path, address):
 
 
 @pytest.mark.long
-@pytest.mark.skipif("DQLITEPY_OLD_PROGRAM" not in os.environ, reason="DQLITEPY_OLD_PROGRAM names no earlier release")
+@pytest.mark.skipif("DQLITEPY_EARLIER_PROGRAM" not in os.environ, reason="DQLITEPY_EARLIER_PROGRAM names no earlier release")
 def test_an_earlier_release_runs_in_between(tmp_path, address):
     """It moves the node to another address, which changes info.yaml and cluster.yaml too."""
-    old, directory, moved = os.environ["DQLITEPY_OLD_PROGRAM"], tmp_path / "n", support.free_address()
+    old, directory, moved = os.environ["DQLITEPY_EARLIER_PROGRAM"], tmp_path / "n", support.free_address()
     node_with_every_file(directory, address, compression=False).close()
     assert subprocess.run([old, "doctor", directory], check=False, timeout=60).returncode == 0
     with subprocess.Popen([old, "serve", directory, "--address", moved]) as server:

@@ -2,7 +2,6 @@
 
 import ctypes
 import itertools
-import os
 import random
 import sqlite3
 from contextlib import closing, nullcontext
@@ -11,7 +10,6 @@ import libdqlitepy as db
 import pytest
 import support
 from support import godqlite
-from support.harness import Cluster
 from support.proxy import Proxy
 from support.seeds import chosen_seed
 
@@ -237,15 +235,6 @@ def test_an_older_leader_drops_a_tree_unless_other_rows_change(leader, monkeypat
         run(connection, "BEGIN; {off}; DROP TABLE tree")
     connection.execute("COMMIT")
     assert (rows(connection, CHILDREN), bool(rows(connection, "PRAGMA table_info(tree)"))) == (KEPT, bool(reason))
-
-
-@pytest.mark.long
-@pytest.mark.release(until="0.5")
-@pytest.mark.skipif("CLUSTER_EARLIER_LIBRARY" not in os.environ, reason="CLUSTER_EARLIER_LIBRARY names no earlier release")
-def test_a_leader_of_an_earlier_release(tmp_path):
-    with Cluster(tmp_path, 1, listed=False) as cluster:
-        cluster[1].library = os.environ["CLUSTER_EARLIER_LIBRARY"]
-        check_older_leader(cluster[1].start().address)
 
 
 @pytest.mark.long

@@ -478,7 +478,6 @@ def test_a_whole_transaction_is_all_or_none(scene, first):
 
 
 @pytest.mark.long
-@pytest.mark.release(since="0.6")
 @pytest.mark.skipif("CLUSTER_EARLIER_LIBRARY" not in os.environ, reason="CLUSTER_EARLIER_LIBRARY names no earlier release")
 def test_a_leader_of_an_earlier_release_is_only_slower(tmp_path):
     with Cluster(tmp_path, 1, listed=False) as cluster, ExitStack() as stack:

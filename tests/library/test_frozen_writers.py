@@ -1,6 +1,5 @@
 """A frozen host loses the write lock to waiting writers, and its transactions continue after the thaw. A slow one keeps it."""
 
-import os
 import random
 import sqlite3
 from concurrent.futures import ThreadPoolExecutor
@@ -10,6 +9,7 @@ import libdqlitepy
 import pytest
 from support import wait_until
 from support.harness import SLOW_TIMERS, voters
+from support.releases import also_mixed
 from support.seeds import chosen_seed
 from support.sharing import Raised, runner
 
@@ -162,14 +162,13 @@ def test_a_member_keeps_the_lock_until_it_freezes_even_if_it_then_becomes_a_spar
 
 
 @pytest.mark.long
-@pytest.mark.release(since="0.5")
-def test_a_stand_by_that_hears_no_heartbeats_keeps_the_lock_by_answering_probes(tmp_path):
-    """If CLUSTER_EARLIER_LIBRARY is set, the stand-by runs that release."""
+@also_mixed
+def test_a_stand_by_that_hears_no_heartbeats_keeps_the_lock_by_answering_probes(tmp_path, earlier):
     with voters(tmp_path, 4, **SLOW_TIMERS) as members, closing(members.connect()) as other:
         other.execute("CREATE TABLE t(id INTEGER PRIMARY KEY)")
         holder = next(node for node in members.nodes if (node.address, libdqlitepy.STANDBY) in members.members().values())
         holder.kill()
-        holder.library = os.environ.get("CLUSTER_EARLIER_LIBRARY") or holder.library
+        holder.library = earlier or holder.library
         holder.start().open_db()
         members.settle()
         holder.exec("BEGIN IMMEDIATE")

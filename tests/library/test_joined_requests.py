@@ -181,7 +181,6 @@ def test_random_transactions(node, seed):
 
 
 @pytest.mark.long
-@pytest.mark.release(since="0.6")
 @pytest.mark.skipif("CLUSTER_EARLIER_LIBRARY" not in os.environ, reason="CLUSTER_EARLIER_LIBRARY names no earlier release")
 def test_random_transactions_with_an_earlier_leader(tmp_path):
     with Cluster(tmp_path, 1, listed=False) as cluster, closing(Cutter(support.free_address(), cluster[1].address)) as proxy:

@@ -3,7 +3,6 @@
 data/indexes-0.7.0.tar.xz has a node's directory of that release and a backup, after SCRIPT has run in the database app.db.
 """
 
-import os
 import re
 import sqlite3
 import tarfile
@@ -43,9 +42,6 @@ SCRIPT = """
     for name, (columns, value, index) in TABLES.items()
 )
 REPAIRABLE = ["added", *TABLES]
-needs_earlier = pytest.mark.skipif(
-    "CLUSTER_EARLIER_LIBRARY" not in os.environ, reason="CLUSTER_EARLIER_LIBRARY names no earlier release"
-)
 
 
 @pytest.fixture
@@ -207,56 +203,3 @@ def test_the_indexes_of_a_programs_own_sqlite_stay(tmp_path, address, has_sessio
                     session.execute("PRAGMA user_version = 1")
         # The directory now looks like that of an earlier release.
         note.unlink()
-
-
-@pytest.mark.long
-@pytest.mark.release(since="0.7", until="0.7")
-@needs_earlier
-def test_a_rolling_upgrade_and_the_way_back(tmp_path):
-    def replace(nodes, library):
-        for node in nodes:
-            node.stop()
-            node.kill()
-            node.library = library
-            node.start()
-            cluster.settle()
-
-    with Cluster(tmp_path) as cluster:
-        present, earlier = cluster[1].library, os.environ["CLUSTER_EARLIER_LIBRARY"]
-        for node in cluster.nodes:
-            node.library = earlier
-        cluster.start().settle()
-        with closing(cluster.connect(timeout=60)) as connection:
-            connection.executescript(SCRIPT)
-            replace(cluster.nodes[:2], present)
-            cluster.make_leader(cluster[1])
-            cluster[1].open_db()
-            assert damaged(connection) == REPAIRABLE
-            connection.execute("CREATE TABLE changes_the_header (a)")
-            cluster.make_leader(cluster[3])
-            assert damaged(connection) == []
-            replace(cluster.nodes, present)
-            wait_until(lambda: not damaged(connection), 60)
-            replace(cluster.nodes, earlier)
-            assert damaged(connection)
-            connection.executescript("""REINDEX; UPDATE stored SET a = a; UPDATE "it's chained" SET a = a""")
-            check_repaired(connection)
-
-
-@pytest.mark.long
-@pytest.mark.release(since="0.7", until="0.7")
-@needs_earlier
-def test_an_upgrade_by_replacing_the_members(tmp_path):
-    with Cluster(tmp_path, 1, listed=False) as cluster:
-        old = cluster[1]
-        old.library = os.environ["CLUSTER_EARLIER_LIBRARY"]
-        with closing(cluster.start().connect()) as connection:
-            connection.executescript(SCRIPT)
-        new = [cluster.add_node(list=old.address).start() for _ in range(2)]
-        cluster.settle()
-        cluster.make_leader(new[0])
-        cluster.watch("remove", id=old.id).ok()
-        old.kill()
-        with closing(cluster.connect(timeout=60)) as connection:
-            wait_until(lambda: not damaged(connection), 30)
-            check_repaired(connection)

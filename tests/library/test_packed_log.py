@@ -2,7 +2,6 @@
 
 import os
 import re
-import subprocess
 import sys
 from contextlib import closing
 from pathlib import Path
@@ -19,7 +18,6 @@ from .page_files import check
 
 WRITE = "CREATE TABLE t AS SELECT 7"
 EARLIER = os.environ.get("CLUSTER_EARLIER_LIBRARY")
-ITS_PROGRAM = os.environ.get("DQLITEPY_EARLIER_PROGRAM")
 
 
 @pytest.fixture(autouse=True)
@@ -177,7 +175,6 @@ def test_an_unknown_format_is_named_and_left_alone(tmp_path):
         assert contents(node.dir) == before
 
 
-@pytest.mark.release(since="0.8")
 @pytest.mark.skipif(not EARLIER, reason="CLUSTER_EARLIER_LIBRARY names no earlier release")
 def test_an_earlier_release_opens_a_new_directory(tmp_path):
     with stored(tmp_path, ["file"], {PACKED: ""}, auto_recovery=0) as one:
@@ -187,39 +184,6 @@ def test_an_earlier_release_opens_a_new_directory(tmp_path):
             model.write().check()
             assert is_packed(node.dir) == expected
         assert not (node.dir / GUARD).exists()
-
-
-@pytest.mark.release(since="0.3", until="0.7")
-@pytest.mark.skipif(not EARLIER, reason="CLUSTER_EARLIER_LIBRARY names no earlier release")
-@pytest.mark.parametrize("ending", ["kill", "stop"])
-def test_an_earlier_release_refuses_a_packed_directory_until_it_is_unpacked(tmp_path, ending):
-    """It takes three members, because a lone one never repairs its log."""
-    with stored(tmp_path, ["file"] * 3) as cluster:
-        model = Model(cluster).write()
-        for node in cluster.nodes:
-            node.restart(**{PACKED: "yes"})
-        cluster.settle()
-        model.write()
-        cluster.settle()
-        for node in cluster.nodes:
-            getattr(node, ending)()
-            node.kill()
-        for node in cluster.nodes:
-            before, node.library = contents(node.dir), EARLIER
-            # 0.3 names a closed segment first. The mark then keeps it from repairing that.
-            assert re.search(f"{MARK}|{GUARD}|unexpected format version 2", node.begin().wait().error)
-            node.kill()
-            for command, *more in [["doctor"], ["extract", tmp_path / "out"], ["recover", "--yes"]] if ITS_PROGRAM else []:
-                assert subprocess.run([ITS_PROGRAM, command, node.dir, *more], capture_output=True, timeout=60).returncode != 0
-            assert contents(node.dir) == before
-            # The way back needs no other member.
-            node.library = LIBRARY
-            node.restart(**{PACKED: "no"})
-            node.kill()
-            node.library = EARLIER
-        cluster.start().leader()
-        model.check()
-        assert not list(tmp_path.glob("*/corrupt-*"))
 
 
 def test_a_start_does_not_hold_a_packed_log_twice(tmp_path):

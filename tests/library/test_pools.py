@@ -4,15 +4,13 @@ import asyncio
 import ctypes
 import importlib
 import itertools
-import os
 from contextlib import closing
 
 import libdqlitepy
 import pytest
 from libdqlitepy import OutcomeUnknownError, TransactionLostError, errors
 from libdqlitepy._library import Handle, check, lib
-from support import wait_until, wire
-from support.harness import Cluster
+from support import godqlite, wait_until, wire
 from support.metrics import metric_value
 
 from .pooling import changes, open_pooled, read, run, started, three_nodes, watched_node
@@ -114,8 +112,8 @@ def test_a_fence_stays_only_if_a_call_has_set_it(node, db):
     assert failure(run, db, INSERT) == errors.LEASE_LOST
     db.reset()
     run(db, INSERT)
-    with closing(libdqlitepy.connect(node, "holder.db")) as holder, holder.lease("job", seconds=600) as lease:
-        db.set_lease(lease)
+    with closing(libdqlitepy.connect(node, "holder.db")) as holder, holder.hold_lease("job", seconds=600) as lease:
+        check(lib.dqlitepy_session_set_lease(db._session, lease._handle))
         run(db, INSERT)
     db.reset()
     assert failure(run, db, INSERT) == errors.LEASE_LOST
@@ -246,16 +244,15 @@ def test_the_python_drivers(node, driver):
     asyncio.run(main())
 
 
-@pytest.mark.long
-@pytest.mark.release(until="0.5")
-@pytest.mark.skipif("CLUSTER_EARLIER_LIBRARY" not in os.environ, reason="CLUSTER_EARLIER_LIBRARY names no earlier release")
-def test_a_leader_of_an_earlier_release(tmp_path):
-    with Cluster(tmp_path, 1, listed=False) as cluster:
-        cluster[1].library = os.environ["CLUSTER_EARLIER_LIBRARY"]
-        with closing(open_pooled(None, "a.db", addresses=[cluster[1].start().address])) as db:
+def test_a_leader_of_go_dqlite(go, tmp_path, address):
+    demo = godqlite.Demo(go, tmp_path, address)
+    try:
+        with closing(open_pooled(None, "a.db", addresses=[address])) as db:
             run(db, "CREATE TABLE t(a)")
             assert run(db, INSERT) == ([], 1, 1)
-            with started(db, f"{INSERT} RETURNING a") as rows:
-                assert read(rows) == [(1,)] and failure(changes, rows) == errors.MISUSE
+            with started(db, "SELECT a FROM t") as rows:
+                assert read(rows) == [(1,)]
             db.reset()
             assert run(db, COUNTERS)[0] == [(0, 0, 0)]
+    finally:
+        demo.end()

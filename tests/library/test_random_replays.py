@@ -7,7 +7,6 @@ fail too. Every other error is needless, and fails the test.
 
 import asyncio
 import inspect
-import os
 import random
 import sqlite3
 from collections import Counter
@@ -19,6 +18,7 @@ import pytest
 from libdqlitepy import aio
 from support import wait_until
 from support.harness import voters
+from support.releases import also_mixed
 from support.seeds import chosen_seed
 
 from .random_calls import ALL, FLOOD, SCHEMA, SEEDS, TABLES, expect, numbers, random_call
@@ -213,19 +213,19 @@ def lose_connections(new_node, seed):
 
 
 @pytest.mark.long
-@pytest.mark.release(since="0.5")
 @pytest.mark.parametrize("seed", range(2))
-def test_killed_leaders(tmp_path, seed):
-    """If CLUSTER_EARLIER_LIBRARY is set, the first leader returns with that release."""
-    earlier = [library for library in [os.environ.get("CLUSTER_EARLIER_LIBRARY")] if library]
+@also_mixed
+def test_killed_leaders(tmp_path, seed, earlier):
+    """In a mixed cluster, the first leader returns with the earlier release."""
+    libraries = [earlier] if earlier else []
     before = metric("replays")
 
     async def disturb(step, *_):
         if step % 25 == 24:
             leader = members.settle()
             leader.kill()
-            if earlier:
-                leader.library = earlier.pop()
+            if libraries:
+                leader.library = libraries.pop()
             leader.start()
 
     with voters(tmp_path, 3) as members:

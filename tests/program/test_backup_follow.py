@@ -274,24 +274,6 @@ def test_a_file_that_disappears_is_noticed_and_a_full_copy_follows(node: Cluster
         assert "is missing" in follower.log.read_text()
 
 
-@pytest.mark.skipif("DQLITEPY_EARLIER_PROGRAM" not in os.environ, reason="DQLITEPY_EARLIER_PROGRAM names no earlier release")
-@pytest.mark.release(until="0.2")
-def test_a_leader_without_the_page_interface_is_followed_by_dumps(folder: Folder, tmp_path: Path) -> None:
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("support.program.PROGRAM", Path(os.environ["DQLITEPY_EARLIER_PROGRAM"]))
-        node = servers(tmp_path, 1)
-    try:
-        with Follower(node, folder):
-            one = write_and_wait(node, folder, 1, "CREATE TABLE t AS SELECT randomblob(1000000)")
-            write_and_wait(node, folder, 2, "CREATE TABLE u(a)")
-        (history,) = listed(folder)["histories"]
-        assert history["stored_bytes"] < 1_100_000
-        ok("restore", node.list, folder.name, "--time", rfc3339(one), "--yes")
-        assert sql(node, "SELECT name FROM sqlite_schema") == "t"
-    finally:
-        node.close()
-
-
 def test_go_dqlite_is_backed_up_by_dumps(go: GoDqlite, folder: Folder, tmp_path: Path) -> None:
     demo = Demo(go, tmp_path, free_address())
     backup = ["backup", demo.address, folder.name, "--database", "demo"]

@@ -18,6 +18,7 @@ from open_hosts import UNPRIVILEGED, Hosts
 from support import wait_until
 from support.harness import Cluster
 from support.program import Server, run, status
+from support.releases import also_mixed
 from support.storage import faulty_disk
 
 
@@ -317,12 +318,12 @@ def test_an_authority_in_two_pools_is_a_fault_and_gains_no_rights(tmp_path, lowe
             assert done.returncode == bool(fault) and fault in done.stderr, done.stderr
 
 
-@pytest.mark.release(since="0.8")
 @pytest.mark.parametrize("checks", [8, pytest.param(300, marks=pytest.mark.long)])
-def test_a_healthy_cluster_under_load_always_passes(tmp_path, checks):
+@also_mixed
+def test_a_healthy_cluster_under_load_always_passes(tmp_path, checks, earlier):
     with Hosts(tmp_path, 3, snapshot_params="8,200,static") as hosts, ThreadPoolExecutor() as pool:
         hosts[2].settings["storage"] = "memory"
-        if earlier := os.environ.get("CLUSTER_EARLIER_LIBRARY"):
+        if earlier:
             hosts[3].variables["DQLITEPY_LIBRARY"] = earlier
         begin(hosts)
         ended = threading.Event()

@@ -10,7 +10,6 @@ from pathlib import Path
 from support import free_address, wait_until
 from support.program import all_vote
 
-EARLIER = os.environ.get("DQLITEPY_EARLIER_PROGRAM")
 COUNTER = Path(__file__).with_name("counting_program.py")
 ONE = ("--one-instance",)
 SHORT = (*ONE, "--lease", "5s")

@@ -5,13 +5,11 @@ a constant for a commit's own short ones. benches/network.py counts everything.
 """
 
 from contextlib import ExitStack
-from pathlib import Path
 
 import pytest
 from support.slow_links import why_no_slow_links
 
 from .distant import Program, leader_first, three_hosts
-from .releases import EARLIER
 
 FETCH, COMMIT = "request 211", "request 213"
 PAGE, ROWS = 4096, 80
@@ -133,28 +131,3 @@ def test_a_new_leader_reads_the_bases_from_its_disk(site):
         site.far.sql(POST)
     assert counts[COMMIT] == 1, counts
     site.check_copies(site.far, site.other)
-
-
-@pytest.mark.long
-@pytest.mark.skipif(not EARLIER, reason="DQLITEPY_EARLIER_PROGRAM does not name the program of 0.4")
-@pytest.mark.release(since="0.4", until="0.4")
-def test_hosts_of_0_4_get_whole_pages_after_a_downgrade(site):
-    cluster, (leader, _, member) = site.cluster, site.hosts
-
-    def received():
-        cluster.settle()
-        return site.cost(ROW, site.near, hosts=[member])["long received"]
-
-    assert received() < PAGE
-    member.kill()
-    member.start(STAYS, "--packed-log=no").ready()  # 0.4 refuses a packed log
-    member.kill()
-    member.serve(None, STAYS, program=Path(EARLIER))
-    assert received() > PAGE
-    site.make_leader(member)
-    assert site.cost(ROW, site.far, site.near, hosts=[member])["long received"] > PAGE
-    site.make_leader(leader)
-    member.kill()
-    member.start(STAYS).ready()
-    assert received() < PAGE
-    site.check_copies(site.far, site.program(member))

@@ -6,12 +6,12 @@ import pytest
 from support import wait_until
 from support.program import all_vote, run
 
-from .instances import EARLIER, SHORT, active, add, start, three
+from .instances import SHORT, active, add, start, three
+from .releases import EARLIER
 
 
-@pytest.mark.skipif(not EARLIER, reason="DQLITEPY_EARLIER_PROGRAM does not name the program of 0.4")
-@pytest.mark.release(since="0.4")
-def test_the_lease_is_shared_with_hosts_of_0_4(hosts):
+@pytest.mark.skipif(not EARLIER, reason="DQLITEPY_EARLIER_PROGRAM does not name the program of an earlier release")
+def test_the_lease_is_shared_with_hosts_of_an_earlier_release(hosts):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(f"{__package__}.hosts.PROGRAM", Path(EARLIER))
         cluster, first, (upgraded, third) = three(hosts, *SHORT)

@@ -6,7 +6,6 @@ import signal
 import subprocess
 import sys
 import time
-from pathlib import Path
 
 import pytest
 from support import PROGRAM, free_address, wait_until
@@ -15,7 +14,6 @@ from support.slow_links import SlowLinks, why_no_slow_links
 
 from .hosts import execute
 from .instances import (
-    EARLIER,
     ENDLESS,
     ONE,
     SHORT,
@@ -279,23 +277,6 @@ def test_a_large_commit_over_a_slow_link_restarts_nothing(hosts):
     urls = [f"http://{first.app}/{path}" for path in ("lock", *["grow"] * megabytes, "commit")]
     execute(*first.command(sys.executable, "-c", FETCH, *urls), no_proxy="*")
     assert len(events(cluster)) == 1 and not events(cluster, "term")
-
-
-@pytest.mark.skipif(not EARLIER, reason="DQLITEPY_EARLIER_PROGRAM does not name the program of an earlier release")
-@pytest.mark.release(until="0.3")
-def test_the_mode_waits_until_all_members_are_upgraded(hosts):
-    cluster = hosts(3)
-    first, second, older = cluster.nodes
-    first.serve(None, "--storage", "memory")
-    second.serve(None, "--storage", "memory")
-    older.serve(program=Path(EARLIER))
-    wait_until(lambda: all_vote(cluster), 30, "three voters")
-    second.stop()
-    start(second, *ONE, "--import-from", second.address).wait_for_log(f"upgrade {older.address}")
-    assert not events(cluster)
-    older.stop()
-    older.serve()
-    assert add(active([second])) == 1
 
 
 def test_a_lease_counts_from_its_renewal_and_its_expiry_is_final(shared):

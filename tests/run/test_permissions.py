@@ -117,7 +117,6 @@ def test_an_upgrade_only_narrows_access(cluster, private):
 
 
 @pytest.mark.skipif(not EARLIER, reason="DQLITEPY_EARLIER_PROGRAM does not name the program of an earlier release")
-@pytest.mark.release(since="0.4")
 def test_owners_keep_their_databases_during_an_upgrade(cluster):
     for host in cluster.nodes:
         host.folder.chmod(0o777)

@@ -96,7 +96,6 @@ def test_an_idle_database_in_a_backup_without_cycles_brings_no_old_deletion_back
 
 
 @pytest.mark.skipif(not EARLIER, reason="DQLITEPY_EARLIER_PROGRAM does not name the program of an earlier release")
-@pytest.mark.release(since="0.4")
 def test_the_store_and_the_cluster_of_an_earlier_release(hosts, tmp_path):
     host = hosts(1)[1]
     host.spawn_command(EARLIER, *host.run_words(("--one-instance", "--files", "*", "--backup", tmp_path / "old"), ANNOUNCED)[1:])

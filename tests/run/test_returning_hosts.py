@@ -260,7 +260,6 @@ def test_an_edit_that_was_never_stored_does_not_count_as_an_unsynced_write(host)
 
 
 @pytest.mark.skipif(not EARLIER, reason="DQLITEPY_EARLIER_PROGRAM does not name the program of an earlier release")
-@pytest.mark.release(since="0.5")
 def test_edits_of_a_stopped_host_outlast_an_upgrade_and_a_downgrade(host):
     words = host.run_words(("--one-instance", "--files", "*"), ANNOUNCED)[1:]
     for step, program in enumerate([EARLIER, PROGRAM, EARLIER, PROGRAM]):

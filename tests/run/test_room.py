@@ -15,6 +15,7 @@ from .hosts import execute
 from .room import MIB, expire, full_backup, page_file, poll, small_disk, wait_for_room
 
 EARLIER = os.environ.get("DQLITEPY_EARLIER_PROGRAM")
+needs_earlier = pytest.mark.skipif(not EARLIER, reason="DQLITEPY_EARLIER_PROGRAM names no earlier release")
 # Like a store that compacts: it writes a new file, and then deletes an old one.
 CHURN = """
 import random
@@ -72,10 +73,9 @@ def test_the_disk_gets_the_room_of_a_large_file_back(host, tmp_path):
 
 
 @pytest.mark.long
-@pytest.mark.release(since="0.4")
 @pytest.mark.parametrize("live", [MIB, 17 * MIB], ids=["rewritten", "wiped"])
 def test_a_folder_of_an_earlier_release_loses_its_deleted_content(host, tmp_path, live):
-    host.spawn_command(EARLIER or PROGRAM, *host.run_words(("--one-instance", "--files", "*"), ANNOUNCED)[1:])
+    host.spawn_command(PROGRAM, *host.run_words(("--one-instance", "--files", "*"), ANNOUNCED)[1:])
     kept, deleted = store_file(active(host), "kept", live), store_file(host, "deleted", MIB)
     freed = "CREATE TABLE freed AS SELECT randomblob(3000000); DROP TABLE freed"
     stored(host, f"PRAGMA auto_vacuum = NONE; VACUUM; {freed}; PRAGMA user_version = 0")
@@ -97,13 +97,13 @@ def test_a_folder_of_an_earlier_release_loses_its_deleted_content(host, tmp_path
         "restart",
         pytest.param("clock set back", marks=pytest.mark.long),
         pytest.param("sparse file", marks=pytest.mark.long),
-        pytest.param("earlier backup", marks=[pytest.mark.long, pytest.mark.release(since="0.4")]),
+        pytest.param("earlier backup", marks=[pytest.mark.long, needs_earlier]),
     ],
 )
 def test_deleted_content_stays_for_a_backup_of_single_databases(hosts, tmp_path, event):
     host, store = hosts(1)[1], tmp_path / "store"
     script(active(start(host)), "Path('a').write_text('needed'); commit('a')")
-    execute((event == "earlier backup" and EARLIER) or PROGRAM, "backup", host.dir, store, "--database", "app.db")
+    execute(EARLIER if event == "earlier backup" else PROGRAM, "backup", host.dir, store, "--database", "app.db")
     if event == "restart":
         host.kill()
         active(start(host))
@@ -252,14 +252,11 @@ def test_a_restore_tells_of_the_files_that_it_cannot_bring_back(hosts, tmp_path)
 
 
 @pytest.mark.long
-@pytest.mark.release(since="0.4")
 @pytest.mark.parametrize("live", [MIB, 17 * MIB], ids=["rewritten", "wiped"])
 def test_a_conversion_survives_a_kill_and_a_host_of_an_earlier_release(hosts, live):
     old, new = hosts(2).nodes
     for host in (old, new):
-        host.spawn_command(
-            EARLIER or PROGRAM, *host.run_words(("--one-instance", "--lease", "30s", "--files", "*"), ANNOUNCED)[1:]
-        )
+        host.spawn_command(PROGRAM, *host.run_words(("--one-instance", "--lease", "30s", "--files", "*"), ANNOUNCED)[1:])
     active(old.ready(), new.ready())
     kept = store_file(switch(old), "kept", live)
     freed = "CREATE TABLE freed AS SELECT randomblob(12000000); DROP TABLE freed"

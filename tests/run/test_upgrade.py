@@ -1,6 +1,5 @@
 """A folder of an earlier release keeps working while its hosts are upgraded one after the other."""
 
-import os
 import re
 import sys
 from pathlib import Path
@@ -11,18 +10,12 @@ from support.log_formats import is_packed, packed_segments
 from support.program import all_vote, status
 from support.slow_links import SlowLinks, why_no_slow_links
 
-from .file_hosts import ANNOUNCED, active, stored, switch
-from .hosts import IDLE, Host, execute, plain_database, plain_rows, unmount_below
+from .file_hosts import active, stored, switch
+from .hosts import IDLE, Host, execute, plain_database, plain_rows
 from .recipes import wait_slowly
 from .releases import EARLIER
 
 pytestmark = pytest.mark.skipif(not EARLIER, reason="DQLITEPY_EARLIER_PROGRAM does not name the program of an earlier release")
-
-
-@pytest.fixture(autouse=True)
-def earlier_run():
-    if not Path(EARLIER).with_name("dqlitepy-run").exists():
-        pytest.skip("the earlier release has no `run`")
 
 
 def test_a_rolling_upgrade(hosts, tmp_path):
@@ -53,24 +46,6 @@ def test_a_rolling_upgrade(hosts, tmp_path):
         three.wait_for_files("app.db")
     one.manage("undelete", "gone.db")
     assert three.rows("gone.db") == ["0"] and three.rows("app.db") == ["first", "0", "1", "2"]
-
-
-@pytest.mark.release(until="0.3")
-def test_a_downgraded_host_is_a_fault_under_one_instance(hosts):
-    cluster = hosts(3)
-    for host in cluster.nodes:
-        host.start("--one-instance", "--packed-log=no")
-    for host in cluster.nodes:
-        host.ready()
-    cluster.wait_for_voters()
-    cluster[3].stop()
-    cluster[3].spawn_command(EARLIER, *cluster[3].run_words([], IDLE)[1:])
-
-    def is_reported():
-        done = execute(PROGRAM, "status", "--check", cluster.list, check=False)
-        return done.returncode == 1 and "ignores --one-instance" in done.stdout + done.stderr
-
-    wait_slowly(is_reported, 60, "the fault")
 
 
 # Prints each acknowledged row. The counter changes in the same transaction, so it reveals a commit that is torn or stale.
@@ -147,7 +122,6 @@ def test_an_upgrade_under_load_loses_no_commit(hosts, storage, leader_first):
     loaded.check()
 
 
-@pytest.mark.release(since="0.8")
 @pytest.mark.parametrize("leader_first", [True, False], ids=["leader_first", "leader_last"])
 def test_an_upgrade_under_load_and_back_with_a_new_packed_member(hosts, leader_first):
     cluster = hosts(3)
@@ -175,7 +149,6 @@ def test_an_upgrade_under_load_and_back_with_a_new_packed_member(hosts, leader_f
     check_under_the_new_member()
 
 
-@pytest.mark.release(since="0.4")
 @pytest.mark.skipif(bool(why_no_slow_links()), reason=str(why_no_slow_links()))
 @pytest.mark.parametrize("way", [(), ("--mount",)], ids=["preloaded", "mounted"])
 @pytest.mark.parametrize("moved_by", ["stop", "activate"])
@@ -230,84 +203,3 @@ def test_a_service_is_upgraded_under_load_without_an_error(hosts, tmp_path, way,
     assert last.sql("app.db", "PRAGMA integrity_check") == ["ok"]
     files = [host.folder / row for host in cluster.nodes for row in rows]
     wait_slowly(lambda: all(file.exists() and file.read_text() == file.name * 200 for file in files), 60, "all files")
-
-
-# Checks the files of all rows, and then adds more. `log` and `table` begin in format 1, and are patched in format 2.
-UPLOADER = """
-import os, sqlite3, sys, time
-from pathlib import Path
-os.chdir(sys.argv[1])
-db = sqlite3.connect("app.db", isolation_level=None, timeout=60)
-count, = db.execute("PRAGMA user_version").fetchone()
-for n in range(count):
-    found = [Path(name).read_bytes()[at:][:8] for name, at in [(str(n), 0), ("log", n * 999), ("table", n * 8)]]
-    assert found == [b"%8d" % n] * 3
-print("the instance runs")
-for n in range(count, 5000):
-    for name, at in [(str(n), 0), ("log", n * 999), ("table", n * 8), ("table", 50000)]:
-        os.pwrite(file := os.open(name, os.O_WRONLY | os.O_CREAT), b"%8d" % n, at)
-        os.close(file)
-    db.execute(f"PRAGMA user_version = {n + 1}")
-    print("committed")
-    time.sleep(0.1)
-"""
-
-
-@pytest.mark.release(since="0.4", until="0.4")
-def test_files_change_their_format_when_all_members_are_upgraded(hosts):
-    cluster = hosts(3)
-
-    def start(host, program):
-        options = ("--one-instance", "--lease", "6s", "--mount", "--files", "*")
-        host.spawn_command(program, *host.run_words(options, (sys.executable, "-uc", UPLOADER, host.folder))[1:])
-        return host
-
-    def format_under_load(host):
-        goal = host.log().count("committed") + 12
-        wait_slowly(lambda: host.log().count("committed") > goal and all_vote(cluster), 60, host.log)
-        return int(*stored(host, "SELECT format FROM state"))
-
-    last = active(*[host.ready() for host in [start(host, EARLIER) for host in cluster.nodes]])
-    one, two = (host for host in cluster.nodes if host is not last)
-    for host in (one, two):
-        assert format_under_load(last) == 1
-        host.stop()
-        start(host, PROGRAM).ready()
-    assert [format_under_load(switch(host)) for host in (one, last, one)] == [1, 1, 1]
-    assert "Files: not ordered" in execute(PROGRAM, "status", cluster.list).stderr
-    last.stop()
-    start(last, PROGRAM).ready()
-
-    # The migration gets as far as its last statement, and its host is killed.
-    stored(one, "CREATE TRIGGER halt BEFORE UPDATE OF format ON state BEGIN SELECT RAISE(ABORT, 'halted'); END")
-    halted = switch(two)
-    assert format_under_load(halted) == 1 and "halted" in halted.log()
-    halted.kill()
-    stored(start(halted, PROGRAM).ready(), "DROP TRIGGER halt")
-    current = active(*cluster.nodes)
-    assert [format_under_load(switch(host)) for host in cluster.nodes if host is not current] == [2, 2]
-    assert not any(re.search("AssertionError|FileNotFoundError", log.read_text()) for log in cluster.work.glob("node*.log"))
-
-
-@pytest.mark.release(since="0.4", until="0.4")
-def test_a_kill_during_the_migration_of_the_files_is_harmless(host):
-    options = ("--one-instance", "--lease", "6s", "--mount", "--files", "*")
-    (host.folder / "a").write_bytes(content := os.urandom(200_000))
-    host.spawn_command(EARLIER, *host.run_words(options, ANNOUNCED)[1:])
-    # Only the next claim's migration never ends.
-    claim = int(*stored(active(host), "SELECT claims + 1 FROM state"))
-    endless = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n"
-    stored(host, f"CREATE TRIGGER halt AFTER UPDATE OF format ON state WHEN new.claims = {claim} BEGIN SELECT ({endless}); END")
-    host.stop()
-
-    def is_migrating():
-        words = (PROGRAM, host.address, "dqlitepy-files", "PRAGMA busy_timeout = 500; BEGIN IMMEDIATE; ROLLBACK")
-        return stored(host, "SELECT claims FROM state") == [str(claim)] and "locked" in execute(*words, check=False).stderr
-
-    host.start(*options, program=ANNOUNCED).ready()
-    wait_slowly(is_migrating, 60, host.log)
-    host.kill()
-    unmount_below(host.folder)
-    (host.folder / "a").unlink()
-    assert stored(active(host.start(*options, program=ANNOUNCED)), "SELECT format FROM state") == ["2"]
-    assert (host.folder / "a").read_bytes() == content

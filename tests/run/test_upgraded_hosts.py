@@ -16,7 +16,6 @@ pytestmark = [
     pytest.mark.long,
     pytest.mark.downloads,
     pytest.mark.skipif(not EARLIER, reason="DQLITEPY_EARLIER_PROGRAM does not name the program of an earlier release"),
-    pytest.mark.release(since="0.5"),
 ]
 
 # The server answers the health check and the uploads of `Site`. The other program is the load.

@@ -17,6 +17,7 @@
     forwarder.py     a proxy before a node, for lost and late messages
     metrics.py       metrics in Prometheus' format; memory.py reads a process's memory use
     log_formats.py   plain and packed logs
+    releases.py      the library of the previous release
     seeds.py         the seeds of random tests
     godqlite.py      go-dqlite's programs
     mptest.py        SQLite's test of several processes

@@ -9,13 +9,13 @@ from pathlib import Path
 import pytest
 
 from . import durations
-from .parts import ALWAYS_IN_CI, PARTS, PREVIOUS_RELEASE, part_of
+from .parts import ALWAYS_IN_CI, PARTS, part_of
 from .paths import ROOT
 from .tools import is_optional
 
 UNKNOWN_LONG = durations.Times(wall=30.0, processor=5.0)
-# scripts/test sets them for each build of scripts/build-released.
-RELEASED_BUILD = re.compile("CLUSTER_EARLIER_LIBRARY|DQLITEPY_EARLIER_PROGRAM|DQLITEPY_OLD_PROGRAM")
+# scripts/test sets them to the build of scripts/build-released.
+RELEASED_BUILD = re.compile("CLUSTER_EARLIER_LIBRARY|DQLITEPY_EARLIER_PROGRAM")
 RECORDED = durations.read()
 NAME = pytest.StashKey[str]()
 
@@ -23,8 +23,6 @@ NAME = pytest.StashKey[str]()
 def pytest_addoption(parser: pytest.Parser) -> None:
     group = parser.getgroup("libdqlitepy")
     group.addoption("--patches", choices=["only", "without"], help="the tests that the engine's fixes name, or all others")
-    group.addoption("--mixed-versions", choices=["only", "without"], help="the tests that need a released build, or all others")
-    group.addoption("--release", metavar="VERSION", help="only the tests that apply to a released build of this version")
     group.addoption("--part", choices=["ci", *PARTS], help="only the cases of CI, or of this part of the release check")
     group.addoption("--quick", action="store_true", help="only the cases of `make test`")
 
@@ -63,21 +61,6 @@ def needs_released_build(item: pytest.Item) -> bool:
     return any(RELEASED_BUILD.search(mark.kwargs.get("reason", "")) for mark in item.iter_markers("skipif"))
 
 
-def uses_released_build(item: pytest.Item) -> bool:
-    """A test with only the marker takes the present build if no released one is named, so it belongs to both runs."""
-    return needs_released_build(item) or item.get_closest_marker("release") is not None
-
-
-def applies_to(item: pytest.Item, release: str) -> bool:
-    def minor(version: str) -> list[int]:
-        return [int(part) for part in version.split(".")[:2]]
-
-    def includes(*, since: str = release, until: str = release) -> bool:
-        return minor(since) <= minor(release) <= minor(until)
-
-    return all(includes(*mark.args, **mark.kwargs) for mark in item.iter_markers("release"))
-
-
 def choose(config: pytest.Config, items: list[pytest.Item], choice: str, is_meant: Callable[[pytest.Item], bool]) -> None:
     left_out = {item for item in items if is_meant(item) != (choice == "only")}
     config.hook.pytest_deselected(items=list(left_out))
@@ -91,7 +74,7 @@ def homes(items: list[pytest.Item]) -> dict[pytest.Item, str]:
 
     def home(item: pytest.Item) -> str:
         if needs_released_build(item):
-            return "upgrade" if applies_to(item, PREVIOUS_RELEASE) else "older"
+            return "upgrade"
         name = item.stash[NAME]
         is_wanted = name not in costly or name.startswith(ALWAYS_IN_CI) or item.get_closest_marker("smoke")
         return "ci" if item in short and is_wanted else part_of(name)
@@ -136,14 +119,6 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if choice := config.getoption("patches"):
         named = tests_of_fixes()
         choose(config, items, choice, lambda item: is_test_of_a_fix(item, named))
-    if choice := config.getoption("mixed_versions"):
-        choose(config, items, choice, uses_released_build if choice == "only" else needs_released_build)
-    if release := config.getoption("release"):
-        choose(config, items, "only", lambda item: applies_to(item, release))
-        if part == "older":
-            # Each case gets only its newest release. A success with an older one would keep its failure from being repeated.
-            major, minor = release.split(".")[:2]
-            choose(config, items, "without", lambda item: applies_to(item, f"{major}.{int(minor) + 1}"))
     if config.getoption("quick"):
         choose_quick(config, items)
     is_worker = hasattr(config, "workerinput")

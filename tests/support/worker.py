@@ -30,9 +30,7 @@ LOG_CALLBACK = ctypes.CFUNCTYPE(None, c_void_p, c_int, c_char_p)
 
 
 def declare(name, *arguments, result=c_int):
-    function = getattr(LIBRARY, "dqlitepy_" + name, None)
-    if function is None:
-        return None  # an earlier release, see CLUSTER_EARLIER_LIBRARY
+    function = getattr(LIBRARY, "dqlitepy_" + name)
     function.argtypes, function.restype = arguments, result
     return function
 
@@ -243,9 +241,7 @@ class Process:
         return json.loads(take_text(text.value))
 
     def replays(self):
-        """The process's counters of replays. An earlier release has none."""
-        if not node_set_replay:
-            return {}
+        """The process's counters of replays."""
         text = c_void_p()
         check(process_metrics(0, byref(text)))
         metrics = json.loads(take_text(text.value))
@@ -377,7 +373,7 @@ class Writer(threading.Thread):
         rate = settings.get("rate", 20)
         self.pause = 1.0 / rate if rate else 0.0
         self.settings = settings
-        self.replays = bool(settings.get("replay") and node_set_replay)
+        self.replays = bool(settings.get("replay"))
         self.random = random.Random(f"{settings.get('seed', 0)}/{name}")
         self.stopping = threading.Event()
         self.hurried = threading.Event()
@@ -879,8 +875,6 @@ KINDS |= {"remote": Remote, "sqlite_nested": Nested, "sqlite_attached": Attached
 
 def keep_log(path):
     """What the library says goes into a file, for whoever looks into a failure."""
-    if not hasattr(LIBRARY, "dqlitepy_set_log_callback"):
-        return None
     file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
     @LOG_CALLBACK
     def told(_, level, message):

@@ -141,7 +141,6 @@ def test_each_way_gives_the_node_its_settings(process, keys, monkeypatch, way):
     compare_with_typed_calls(process(), keys)
 
 
-@pytest.mark.release(since="0.7")
 @pytest.mark.skipif(not EARLIER, reason="CLUSTER_EARLIER_LIBRARY names no earlier release")
 def test_a_worker_of_an_earlier_release_sees_the_same_settings(process, keys, monkeypatch):
     process(**ALL)(f"run({CREATE})")

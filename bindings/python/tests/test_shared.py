@@ -17,7 +17,6 @@ from support.sharing import Interpreter, Raised
 
 import libdqlitepy as db
 
-EARLIER = os.environ.get("CLUSTER_EARLIER_LIBRARY")
 RUNS = "node.state()['runs_here']"
 ROWS = "[a for a, in c.execute('SELECT a FROM t')]"
 
@@ -112,9 +111,9 @@ def is_in_file_mode(place):
     return os.path.exists(f"{place[1]}/pages")
 
 
-def reload_with_new_settings(old, place, limit, caplog):
-    """Replaces two workers, which are forked from `old`, by this process."""
-    first, second = old.fork(), old.fork()
+def test_other_settings_apply_at_the_takeover(origin, place, caplog):
+    """This process replaces two workers."""
+    first, second, limit = origin.fork(), origin.fork(), 123_456_789
     for process in (first, second):
         process(f"node = db.Node(*{place}, shared=True, storage='memory', memory_limit={limit}); node.start()")
     second("c = db.connect(node, autocommit=True); c.execute('CREATE TABLE t AS SELECT 1 AS a')")
@@ -127,27 +126,12 @@ def reload_with_new_settings(old, place, limit, caplog):
             assert not is_in_file_mode(place)
             first("node.close()")
             assert second(ROWS) == [1]
-            # A worker of 0.6 would convert the directory back.
-            assert not is_in_file_mode(place) or second("os.environ.get('DQLITEPY_LIBRARY', '')") != EARLIER
             second("node.close()")
             wait_until(lambda: node.state()["runs_here"])
             assert db.connect(node).execute("SELECT a FROM t").fetchall() == [(1,)]
             assert (is_in_file_mode(place), figure(node, "memory_limit_bytes")) == (True, 2 * limit)
     finally:
         db.log_to(None)
-
-
-def test_other_settings_apply_at_the_takeover(origin, place, caplog):
-    reload_with_new_settings(origin, place, 123_456_789, caplog)
-
-
-@pytest.mark.release(since="0.6", until="0.6")
-@pytest.mark.skipif(not EARLIER, reason="CLUSTER_EARLIER_LIBRARY names no earlier release")
-def test_a_reload_replaces_workers_of_an_earlier_release(place, caplog, monkeypatch):
-    monkeypatch.setenv("DQLITEPY_LIBRARY", EARLIER)
-    with closing(Interpreter()) as old:
-        assert old("db._lib._name") == EARLIER
-        reload_with_new_settings(old, place, 200 << 20, caplog)
 
 
 def test_a_takeover_does_not_convert_back(worker, place):

@@ -1,0 +1,32 @@
+"""A leader of go-dqlite can neither grant a lease nor fence a commit, so both are refused."""
+
+from contextlib import closing
+from ctypes import c_uint64
+
+import libdqlitepy as db
+import pytest
+from libdqlitepy._library import Handle, check, lib
+from support import start_node
+
+from .mixed import start
+
+
+def test_its_leader_is_never_trusted(place, tmp_path, address):
+    start(place, "theirs", voters=1)
+    with closing(place.connect()) as theirs:
+        with pytest.raises(db.ProgrammingError, match="go-dqlite"), theirs.hold_lease("job"):
+            pass
+        with pytest.raises(db.ProgrammingError, match="go-dqlite"):
+            theirs.describe("SELECT 1")
+
+        with closing(start_node(address, tmp_path / "ours")) as node, closing(db.connect(node, "demo")) as ours:
+            lease = Handle()
+            check(lib.dqlitepy_lease_open(ours._open(), b"job", b"test", 600_000, lease))
+            try:
+                check(lib.dqlitepy_lease_acquire(lease, 60_000, c_uint64()))
+                check(lib.dqlitepy_session_set_lease(theirs._open(), lease))
+                with pytest.raises(db.ProgrammingError, match="cannot fence"):
+                    theirs.execute("CREATE TABLE t (a)")
+            finally:
+                lib.dqlitepy_lease_close(lease)
+    assert place.sql("SELECT name FROM sqlite_schema WHERE name = 't'") == []

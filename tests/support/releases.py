@@ -1,0 +1,10 @@
+"""The library of the previous release, which the part `upgrade` of the release check provides."""
+
+import os
+
+import pytest
+
+EARLIER = os.environ.get("CLUSTER_EARLIER_LIBRARY")
+needs_earlier = pytest.mark.skipif(not EARLIER, reason="CLUSTER_EARLIER_LIBRARY names no earlier release")
+# Runs a case with the present library alone, and once more with a member of the previous release.
+also_mixed = pytest.mark.parametrize("earlier", [None, pytest.param(EARLIER, marks=needs_earlier)], ids=["present", "mixed"])
