@@ -4,8 +4,7 @@ CARGO := scripts/cargo
 # Recipes of one run share target/ and ports, so they follow one another; cargo and cc use all processors by themselves.
 .NOTPARALLEL:
 .PHONY: all lib static header docs demo check test test-long asan cluster-test simulate storm soak power-loss peer-test setup fmt clean distclean help
-.PHONY: bench bench-peer bench-micro bench-instructions bench-growth bench-reads bench-extension bench-tls bench-failover bench-network bench-counts hot-functions
-.PHONY: bench-workloads bench-databases bench-http bench-python python-module bench-wagtail cures leave-one-out fuzz-short fuzz kill9 valgrind tsan
+.PHONY: bench bench-micro bench-reads bench-counts bench-databases bench-python python-module leave-one-out fuzz kill9 valgrind tsan
 .PHONY: shell wheel manylinux musl crate dist python-test install uninstall deb arm64 check-install upgrade lint demo-run test-full help-all
 
 all: lib ## the shared library (default)
@@ -88,8 +87,8 @@ test: setup ## quick cases of every feature; needs no privileges and no optional
 test-full: setup ## also the costly cases, and those that need the tools of scripts/fetch-tools
 	scripts/test
 
-test-long: setup ## the parts of the release check that have not passed (root only, hours); PART=cluster runs one, AGAIN=1 ignores the record
-	scripts/release-check $(if $(filter-out 0,$(AGAIN)),--again) $(PART)
+test-long: setup ## the parts of the release check that have not passed (root only, hours); PART=cluster runs one
+	scripts/release-check $(PART)
 
 python-test: setup lib python-module ## the Python package, with SQLAlchemy's own test suite
 	bindings/python/test --all
@@ -103,13 +102,8 @@ tsan: setup ## build with the thread sanitizer over Rust, its library and C, and
 leave-one-out: setup ## build without each fix of the engine in turn: its test must fail (two hours); FIXES="deaf raft/one-vote-per-term"
 	scripts/leave-one-out $(FIXES)
 
-cures: leave-one-out ## the same as leave-one-out
-
 lint: setup ## format, lints and types of Rust, C, Python, scripts and documents
 	scripts/test lint
-
-fuzz-short: setup ## every fuzz target for a minute (a quarter of an hour with the build)
-	scripts/fuzz 60
 
 fuzz: setup ## every fuzz target for an hour; FUZZ="600 sql door"
 	scripts/fuzz $(or $(FUZZ),3600)
@@ -142,23 +136,18 @@ peer-test: setup shell ## against go-dqlite 2.0 in a Debian 13 chroot (root only
 ifeq ($(origin NAME),command line)
 bench: bench-$(NAME)
 else
-bench: setup lib ## speed against the bare engine, into build/bench; BENCH="--rounds 15 --seconds 1". NAME=tls runs bench-tls
+bench: setup lib ## speed against the bare engine, into build/bench; BENCH="--rounds 15 --seconds 1". NAME=tls runs benches/tls.py
 	build/venv/bin/python benches/run.py $(BENCH)
 endif
 
-bench-workloads: setup lib ## TPC-B, YCSB and Kubernetes' pattern beside SQLite and PostgreSQL, with targets (root only); BENCH="--megabytes 30"
-	build/venv/bin/python benches/workloads.py $(BENCH)
+bench-%: benches/%.py setup shell python-module
+	$(if $(filter wagtail_site,$*),scripts/fetch-run-programs wagtail)
+	build/venv/bin/python $< $(BENCH)
 
 bench-databases: setup shell ## 10,000 databases under run and in a backup, with 1,024 descriptors (twenty minutes)
 	DQLITEPY_TEST_DATABASES=10000 CLUSTER_TEST_SECONDS=3600 build/venv/bin/python -m pytest -q -s --durations=2 \
 	  tests/run/test_names.py::test_one_database_for_each_tenant \
 	  tests/program/test_backup_history.py::test_many_databases_need_few_descriptors_and_threads
-
-bench-peer: setup lib ## the same, and against the stand-in for the Go shim in its chroot (root only)
-	build/venv/bin/python benches/run.py --peer $(BENCH)
-
-bench-growth: setup lib shell ## cost against size and connections, into build/bench, minutes; GROWTH="--megabytes 10,100 --tmpfs"
-	build/venv/bin/python benches/growth.py $(GROWTH)
 
 bench-micro: setup ## single steps of a call
 	DQLITEPY_TEST_OPTIMIZED=1 $(CARGO) test --release --locked --lib -- --ignored --exact micro::run --nocapture
@@ -170,43 +159,16 @@ bench-reads: lib ## reads on every member against reads through the leader
 	mkdir build/bench/reads-nodes
 	build/bench/reads build/bench/reads-nodes
 
-bench-extension: setup shell ## the SQLite extension and the mount against a plain file, with targets; EXTENSION="--parts run leases"
-	build/venv/bin/python benches/extension.py $(EXTENSION); missed=$$?; \
-	  { build/venv/bin/python benches/mount.py || [ $$? = 77 ]; } && exit $$missed
-
 bench-python: setup lib python-module ## the Python driver against sqlite3, aiosqlite and psycopg, with targets
 	[ -e build/bench/python ] || build/venv/bin/python -m pip install --quiet --no-deps --target build/bench/python \
 	  aiosqlite==0.22.1 psycopg==3.3.11 psycopg-binary==3.3.11
 	build/venv/bin/python benches/python_driver.py $(BENCH)
-
-bench-http: setup shell ## SQL over HTTP against native sessions and etcd's gateway, with targets; HTTP="--etcd PATH"
-	build/venv/bin/python benches/http_sql.py $(HTTP)
-
-bench-tls: setup shell ## what TLS costs against plain TCP, also when the leader is lost
-	build/venv/bin/python benches/tls.py
-	build/venv/bin/python benches/tls.py --failovers 40
-
-bench-failover: setup shell ## time until the next write or the program's takeover after each kind of fault, against its target (root only); FAILOVER="--rounds 50"
-	build/venv/bin/python benches/failover.py $(FAILOVER)
-
-bench-network: setup shell ## round trips and bytes between hosts with delayed links, beside PostgreSQL and targets (root only); NETWORK="--parts commits"
-	build/venv/bin/python benches/network.py $(NETWORK)
-
-bench-wagtail: setup shell ## a Django site's requests under run, on a plain file and on PostgreSQL (root only); WAGTAIL="--rtt 5"
-	scripts/fetch-run-programs wagtail
-	build/venv/bin/python benches/wagtail_site.py $(WAGTAIL)
 
 bench-counts: setup lib ## system calls, wake-ups and short delays of statements, writes and idle nodes, on a quiet machine
 	CHECK_BENCHMARKS=1 JOBS=1 tests-c/run reads replication turn writers
 	CHECK_BENCHMARKS=1 DQLITEPY_TEST_OPTIMIZED=1 $(CARGO) test --release --locked --lib \
 	  --package=libdqlitepy --package=dqlitepy-client -- --test-threads=1 ::timed_
 	build/venv/bin/python benches/idle.py
-
-bench-instructions: setup lib ## instructions per call against benches/instructions.json; WRITE=--write renews it
-	build/venv/bin/python benches/instructions.py $(WRITE) || [ $$? = 77 ]
-
-hot-functions: ## does nothing: the linker no longer orders functions
-	@echo 'hot-functions: nothing to do, because the linker no longer orders functions'
 
 setup: ## get what is missing: packages (as root), the engine's sources, crates, a Python environment
 	@scripts/setup

@@ -169,7 +169,7 @@ def main():
     about["load"] += " to %.2f" % os.getloadavg()[0]
     given.out.mkdir(parents=True, exist_ok=True)
     given.out.joinpath("growth.md").write_text("\n".join([
-        "# Growth", "", "Written by `make bench-growth`.", "", *[f"* {key}: {value}" for key, value in about.items()], "",
+        "# Growth", "", "Written by `make bench NAME=growth`.", "", *[f"* {key}: {value}" for key, value in about.items()], "",
         "Against the targets, each node in a process of its own:", "", targets, "",
         "File mode, each node in a cgroup of 256 MiB:", "", in_files, "", scan, "",
         "`run --files`:", "", ordinary, "",

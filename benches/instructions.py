@@ -96,7 +96,7 @@ def main():
                   f"{'  TOO MANY' if is_over(kind, part) else ''}")
     if failed:
         print("instructions: more than committed in benches/instructions.json. What to do: find what the last change added, "
-              "or make bench-instructions WRITE=--write if it is worth that.")
+              "or make bench NAME=instructions BENCH=--write if it is worth that.")
     if INSIDE in found and REPLAY in found:
         cost = found[REPLAY]["all"] / found[INSIDE]["all"]
         failed += cost > REPLAY_COST

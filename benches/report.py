@@ -157,7 +157,7 @@ def ratio(found, target, at_most):
 
 def markdown(results, about):
     lines = ["# Measured", "",
-             "Written by `make bench` (`make bench-peer` for the columns of the stand-in); README.md here says how.", ""]
+             "Written by `make bench` (`BENCH=--peer` for the columns of the stand-in); README.md here says how.", ""]
     lines += [f"* {key}: {value}" for key, value in about.items()]
     lines += ["", "Medians over the rounds, in brackets the quarters around them; ratios are medians of the rounds' ratios.", "",
               "| | unit | library | plain SQLite | / SQLite | to reach | floor | / floor | to reach | stand-in | times better | to reach |",

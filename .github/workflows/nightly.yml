@@ -36,9 +36,9 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-          fetch-depth: 0 # the tests of mixed versions build released commits
+          fetch-depth: 0 # the tests of mixed versions build the previous release
       - uses: ./.github/actions/tools
-      - run: make test-long AGAIN=1
+      - run: make test-long
       - if: failure()
         uses: actions/upload-artifact@v5
         with:

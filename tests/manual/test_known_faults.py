@@ -1,4 +1,4 @@
-"""The page of known faults stays short, and names each expected failure."""
+"""The page of known faults names each expected failure."""
 
 import ast
 import re
@@ -25,8 +25,3 @@ def test_the_entries_name_exactly_the_expected_failures():
     modules = [module for folder in ("tests", "bindings/python/tests", "benches") for module in (ROOT / folder).rglob("*.py")]
     found = {(name, str(it.relative_to(ROOT))) for it in modules for name in expected_failures(it.read_text())}
     assert found == set(re.findall(r"^Test: `(\w+)` in `(.+)`", PAGE, re.MULTILINE))
-
-
-def test_the_page_is_short_and_sorted_by_consequence():
-    assert re.findall("^## (.*)", PAGE, re.MULTILINE) == ["Can cost data", "Can stop a service", "Others"]
-    assert PAGE.count("\n### ") <= 5

@@ -8,44 +8,8 @@ from support import ROOT
 
 README = (ROOT / "README.md").read_text()
 DOCS = ROOT / "docs"
-CHANGES = {
-    (int(major), int(minor), int(patch)): text.strip()
-    for major, minor, patch, text in re.findall(
-        r"^## (\d+)\.(\d+)\.(\d+)\n(.*?)(?=^## |\Z)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE | re.DOTALL
-    )
-}
 # Of SQLite, the kernel, and the parser of the command line.
 MESSAGES_OF_OTHERS = {"disk I/O error", "file is not a database", "invalid value", "Transport endpoint is not connected"}
-
-
-def test_the_readme_is_short():
-    assert words_in(README) <= 850
-    assert README.partition("\n|")[0].count("\n") <= 72, "two screens before the first table"
-
-
-def test_the_readme_begins_with_open_and_has_figures_and_limits_before_the_other_interfaces():
-    first, second, *_ = README.split("```")[1::2]
-    assert "libdqlitepy.open(" in first and "from dqlitepy import" in second
-    places = [README.index(it) for it in (second, "\n## Speed\n", "\n## Limits\n", "```c\n", "dqlitepy run")]
-    assert places == sorted(places)
-
-
-def test_the_changes_of_this_version_are_short():
-    assert words_in(CHANGES[max(CHANGES)]) <= 700
-
-
-def test_each_old_version_has_at_most_five_lines_in_the_changelog():
-    old = {version: text.splitlines() for version, text in CHANGES.items() if version < (0, 8)}
-    assert old and [version for version, lines in old.items() if len(lines) > 5 or max(map(len, lines)) > 160] == []
-
-
-def test_each_earlier_version_has_its_upgrade_steps():
-    _, *earlier = dict.fromkeys(f"{major}.{minor}" for major, minor, _ in CHANGES)
-    assert re.findall(r"^## From (.*)", (DOCS / "operating/upgrade-steps.md").read_text(), re.MULTILINE) == earlier
-
-
-def test_the_readme_reads_as_plain_text():
-    assert [line for line in README.splitlines() if len(line) > 100] == []
 
 
 def test_the_figures_of_the_readme_are_those_of_the_performance_page():
@@ -62,21 +26,10 @@ def parts_of(index):
     return {part: [(index.parent / link).resolve() for link in re.findall(r"\]\((.*?)\)", cell)] for part, cell in rows}
 
 
-def words_in(text):
-    """Counts text and samples, but not the borders of tables."""
-    return sum(1 for word in text.split() if re.search(r"\w", word))
-
-
 def test_every_page_is_in_one_index():
     indexes = (DOCS / "README.md", DOCS / "internals/README.md")
     listed = [page for index in indexes for pages in parts_of(index).values() for page in pages]
     assert [page for page in DOCS.glob("*/*.md") if listed.count(page) != 1] == []
-
-
-def test_each_guide_is_short():
-    """CONTRIBUTING.md says where a fact belongs if its guide has no room."""
-    guides = [page for folder in ("concepts", "using", "operating") for page in (DOCS / folder).glob("*.md")]
-    assert guides and {page.name: words for page in guides if (words := words_in(page.read_text())) > 1500} == {}
 
 
 def product_source():

@@ -3,14 +3,11 @@
 import re
 from typing import NamedTuple
 
-FAILURES = "tests/release-failures.txt"
-# The version of the last commit in scripts/build-released.
-PREVIOUS_RELEASE = "0.8"
-
 # CI runs these cases whatever they cost, unless they are marked `long`. Each entry is the beginning of their names.
 ALWAYS_IN_CI = (
     "tests/cluster/test_storm.py::test_strict_storm",
     # The data of all releases.
+    "tests/library/test_stored_clusters.py",
     "tests/library/test_stored_directories.py",
     "tests/run/test_stored_folders.py",
     "tests/run/test_stored_services.py",
@@ -74,24 +71,14 @@ ALWAYS_IN_CI = (
 
 
 class Part(NamedTuple):
-    """`cases` and `reads` are regular expressions for the beginning of a path."""
-
     subject: str
-    # The files whose cases it runs, unless CI or an earlier part does.
+    # A regular expression for the beginning of the files whose cases it runs, unless CI or an earlier part does.
     cases: str = "$"
-    # Further files of tests, and documents, that its steps read. scripts/release-check finds those that the cases name.
-    reads: str = "$"
-    # It also runs cases of the files that contain one of these texts.
-    signs: tuple[str, ...] = ()
     workers: int = 6
-    # It clones the repository, and so does not see uncommitted changes.
-    clones: bool = False
 
 
 PARTS = {
-    "seeds": Part(
-        "CI's random tests, with the release's seed", reads="docs/using/rust|docs/reference/protocol", signs=("chosen_seed(",)
-    ),
+    "seeds": Part("CI's random tests, with the release's seed"),
     "planted": Part(
         "long simulations, and the bugs that the simulator and the program's models must find",
         cases="tests/library/test_simulation|tests/program/test_(backup|rows)_model",
@@ -100,7 +87,7 @@ PARTS = {
     "storms": Part("clusters under load and random faults", cases=r"tests/\w+/test_\w*storm"),
     "load": Part("ten minutes of a storm at full load"),
     "cluster": Part("joins, failover, power losses and leases", cases="tests/(cluster|lease_jobs)/", workers=4),
-    "interop": Part("clusters and data directories of go-dqlite", cases="tests/interop/", reads="tests/library/", workers=3),
+    "interop": Part("clusters and data directories of go-dqlite", cases="tests/interop/", workers=3),
     "hosts": Part(
         "systemd hosts and real services",
         cases=r"tests/run/test_(operator_mistakes|real_hosts|service|\w*programs|store_limits|trac)",
@@ -108,27 +95,22 @@ PARTS = {
     ),
     "files": Part("the mount and `run --files`", cases=r"tests/run/test_\w*(file|mount|ordered|room|returning|stopped)"),
     "run": Part("the rest of `dqlitepy run`", cases="tests/run/"),
-    "program": Part("the commands, backups and SQL over HTTP", cases="tests/(program|hrana)/", workers=4),
+    "backups": Part(
+        "backups, restores and changed rows", cases=r"tests/program/test_(backup|restore|store|undo|applied|change)", workers=4
+    ),
+    "program": Part("the other commands", cases="tests/program/", workers=4),
+    "http": Part("SQL over HTTP", cases="tests/hrana/", workers=4),
     "drivers": Part("the Python package and the extension, with the suites of others", cases="bindings/|tests/extension/"),
-    "manual": Part("the samples and the site", cases="tests/manual/", reads=r"docs/|.*\.md$", workers=3),
-    "packages": Part(
-        "the set-up, installations, the wheel, and pip with a git URL",
-        cases="tests/build/",
-        reads=r"(bindings/\w+/)?README.md",
-        workers=3,
-        clones=True,
-    ),
+    "manual": Part("the samples and the site", cases="tests/manual/", workers=3),
+    "packages": Part("the set-up, installations, the wheel, and pip with a git URL", cases="tests/build/", workers=3),
     "library": Part("SQL, memory, disks and repairs", cases="", workers=4),
-    "counts": Part("instructions, system calls, durations, and a restore of 3 GB", reads="tests/library/test_restore.py"),
-    "upgrade": Part(
-        "clusters and rolling upgrades with the previous release", signs=("EARLIER", "OLD_PROGRAM", "mark.release"), workers=3
-    ),
-    "older": Part("the cases that need a release before the previous one", signs=("until=",), workers=3),
+    "counts": Part("instructions, system calls, durations, and a restore of 3 GB"),
+    "upgrade": Part("clusters and rolling upgrades with the previous release", workers=3),
     "fuzzers": Part("each fuzz target for a minute"),
-    "sanitizers": Part("the address and the thread sanitizer, and SQLite's assertions", reads="tests/library/test_attempts.py"),
-    "platforms": Part("the oldest Rust and glibc, and the oldest and newest Python", reads="bindings/|tests/library/"),
-    "musl": Part("the build for musl: C tests, the Python package, and clusters with glibc", reads="bindings/"),
-    "newcomer": Part("the README's commands in a new minimal Debian", reads=r".*\.py$|docs/|README.md", clones=True),
+    "sanitizers": Part("the address and the thread sanitizer, and SQLite's assertions"),
+    "platforms": Part("the oldest Rust and glibc, and the oldest and newest Python"),
+    "musl": Part("the build for musl: C tests, the Python package, and clusters with glibc"),
+    "newcomer": Part("the README's commands in a new minimal Debian"),
 }
 
 

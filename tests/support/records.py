@@ -1,7 +1,4 @@
-"""Records the wall time and the processor time of each case that passed, and resumes a run from such a record.
-
-The release check also records the cases that failed.
-"""
+"""Records the wall time and the processor time of each case that passed, and resumes a run from such a record."""
 
 import os
 from collections.abc import Generator
@@ -9,8 +6,6 @@ from pathlib import Path
 
 import pytest
 
-from .parts import FAILURES
-from .paths import ROOT
 from .selection import NAME
 
 BEGAN = pytest.StashKey[os.times_result]()
@@ -20,7 +15,6 @@ HAS_PASSED = pytest.StashKey[bool]()
 def pytest_addoption(parser: pytest.Parser) -> None:
     group = parser.getgroup("libdqlitepy")
     group.addoption("--record", type=Path, metavar="FILE", help="append the times of each case; leave out those in the file")
-    group.addoption("--failures-as", metavar="PREFIX", help=f"append each failed case to {FAILURES}, after these words")
 
 
 def recorded_cases(record: Path | None) -> set[str]:
@@ -44,10 +38,6 @@ def pytest_runtest_setup(item: pytest.Item) -> Generator[None, None, None]:
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     report = yield
-    # At once, so that an interruption hides nothing.
-    if report.failed and (prefix := item.config.getoption("failures_as")):
-        with (ROOT / FAILURES).open("a") as file:
-            file.write(f"{prefix} {item.stash[NAME]}\n")
     item.stash[HAS_PASSED] = item.stash.get(HAS_PASSED, True) and report.passed
     if report.when == "teardown" and item.stash[HAS_PASSED] and (record := item.config.getoption("record")):
         # The processor time includes the child processes that have ended.

@@ -85,7 +85,7 @@ def homes(items: list[pytest.Item]) -> dict[pytest.Item, str]:
 def choose_part(config: pytest.Config, items: list[pytest.Item], part: str) -> None:
     found = homes(items)
     if part == "seeds":
-        random = {path for path in {item.path for item in items} if any(sign in path.read_text() for sign in PARTS[part].signs)}
+        random = {path for path in {item.path for item in items} if "chosen_seed(" in path.read_text()}
         choose(config, items, "only", lambda item: found[item] == "ci" and item.path in random)
     else:
         choose(config, items, "only", lambda item: found[item] == part)
