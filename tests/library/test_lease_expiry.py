@@ -30,8 +30,8 @@ elif way == "extension":
     db.register_vfs()
     sqlite3.connect(f"file:app.db?address={address}&dir={directory}", uri=True).execute("PRAGMA user_version")
 connection = db.connect(node) if way == "node" else db.connect(addresses=address)
-lease = connection.lease("job", seconds=600, timeout=0)
-print(lease.acquire(), flush=True)
+lease = connection.hold_lease("job", seconds=600, timeout=0).__enter__()
+print(lease.number > 0, flush=True)
 for line in sys.stdin:
     print(eval(line), flush=True)
 """
@@ -190,7 +190,6 @@ def test_the_next_attempt_takes_a_claim_that_was_committed_too_late(steady, cand
 
 
 @pytest.mark.skipif(not EARLIER, reason="DQLITEPY_EARLIER_PROGRAM does not name the program of an earlier release")
-@pytest.mark.release(since="0.5")
 def test_an_earlier_leader_grants_expires_and_releases(tmp_path, candidate):
     with Cluster(tmp_path, 1, node=Server) as cluster:
         cluster[1].serve(program=EARLIER)

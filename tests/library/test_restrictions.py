@@ -2,7 +2,6 @@
 
 import asyncio
 import itertools
-import os
 import random
 import sqlite3
 from contextlib import ExitStack, closing
@@ -12,9 +11,8 @@ import pytest
 import sqlite_vec
 import support
 from libdqlitepy import aio
-from libdqlitepy._library import sqlite_code_name
+from libdqlitepy._library import lib, sqlite_code_name
 from support import godqlite, wire
-from support.harness import Cluster
 from support.seeds import chosen_seed
 
 from .replaying import metric, proxied_node
@@ -132,8 +130,8 @@ def test_each_function_of_the_node_is_refused_unless_sessions_need_it(connect, r
             assert "cannot use leases and fences" in str(error) or name == "dqlitepy_describe"
     assert allowed == ({"deleted_at", "deletions_since", "leader_age", "was_ended"} if restriction == OWN else set())
     assert not db.describe(INSERT).read_only
-    with connect().lease("job", seconds=600) as lease:
-        assert code(db.set_lease, lease) == MISUSE
+    with connect().hold_lease("job", seconds=600) as lease:
+        assert lib.dqlitepy_session_set_lease(db._session, lease._handle) == MISUSE
 
 
 def test_a_reader_writes_by_no_call_and_waits_for_no_lock(connect, tmp_path):
@@ -177,8 +175,8 @@ def test_no_state_is_lost_by_restricting(connect):
         db.execute(sql)
         assert code(db.restrict, OWN) == MISUSE
     db = connect()
-    with db.lease("job", seconds=600):
-        assert code(db.restrict, OWN) == MISUSE
+    with db.hold_lease("job", seconds=600) as lease, closing(lease.connect()) as fenced:
+        assert code(fenced.restrict, OWN) == MISUSE
     db.executescript(f"PRAGMA foreign_keys = OFF; {INSERT}")
     db.restrict(READ)
     assert db.execute("SELECT *, last_insert_rowid() FROM pragma_foreign_keys").fetchall() == [(0, 2)]
@@ -292,28 +290,15 @@ def test_the_names_of_extended_codes():
         assert sqlite_code_name(number) == name
 
 
-def check_older_leader(address):
-    for restriction in OWN, READ:
-        with closing(libdqlitepy.connect(addresses=[address], database="old", autocommit=True)) as db:
-            db.execute("CREATE TABLE IF NOT EXISTS t(a)")
-            with pytest.raises(libdqlitepy.ProgrammingError, match="cannot restrict a session"):
-                db.restrict(restriction)
-            assert code(db.execute, INSERT) == code(db.load_script, INSERT) == MISUSE
-
-
-@pytest.mark.long
-@pytest.mark.release(until="0.5")
-@pytest.mark.skipif("CLUSTER_EARLIER_LIBRARY" not in os.environ, reason="CLUSTER_EARLIER_LIBRARY names no earlier release")
-def test_a_leader_of_an_earlier_release(tmp_path):
-    with Cluster(tmp_path, 1, listed=False) as cluster:
-        cluster[1].library = os.environ["CLUSTER_EARLIER_LIBRARY"]
-        check_older_leader(cluster[1].start().address)
-
-
 @pytest.mark.long
 def test_a_leader_of_go_dqlite(go, tmp_path):
     demo = godqlite.Demo(go, tmp_path, support.free_address())
     try:
-        check_older_leader(demo.address)
+        for restriction in OWN, READ:
+            with closing(libdqlitepy.connect(addresses=[demo.address], database="old", autocommit=True)) as db:
+                db.execute("CREATE TABLE IF NOT EXISTS t(a)")
+                with pytest.raises(libdqlitepy.ProgrammingError, match="cannot restrict a session"):
+                    db.restrict(restriction)
+                assert code(db.execute, INSERT) == code(db.load_script, INSERT) == MISUSE
     finally:
         demo.end()
