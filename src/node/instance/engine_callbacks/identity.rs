@@ -1,0 +1,79 @@
+//! Gives a new or recovered cluster its identity, and records the addresses at which other clusters answer.
+
+use super::EngineCallbacks;
+use crate::client::Identity;
+use crate::error::Result;
+use crate::node::config::Goal;
+use crate::node::directory::cluster_identity::ClusterIdentity;
+use crate::node::directory::{files, tls_settings};
+use crate::node::start::Plan;
+
+impl EngineCallbacks {
+    pub(crate) fn note_other_cluster(&self, members: Vec<String>) {
+        *self.other_clusters.lock() = members;
+    }
+
+    /// Nodes that share a configured address list can form two separate clusters by mistake. Returns true if this has happened
+    /// and the node at `address` was seen in the other cluster. Returns false if that node is also a member of this node's
+    /// cluster.
+    pub(crate) fn is_other_cluster(&self, address: &str) -> bool {
+        self.other_clusters.lock().iter().any(|other| other == address)
+            && !self.others.lock().iter().any(|other| other.to_string() == address)
+    }
+
+    pub(crate) fn identity(&self) -> &ClusterIdentity {
+        &self.identity
+    }
+
+    pub(crate) fn has_founded(&self) -> bool {
+        *self.plan.lock() == Plan::Bootstrap
+    }
+
+    /// Creates the cluster identity if the node is being started to create or recover a cluster. In a recovery, call it only
+    /// after the recovery has succeeded, because the members of the old cluster stop serving as soon as they see the new
+    /// identity.
+    pub(crate) fn name_cluster(&self, goal: Goal) -> Result<()> {
+        let plan = *self.plan.lock();
+        match plan {
+            Plan::Bootstrap if self.identity.id().is_none() => self.identity.create(true),
+            Plan::Recover if goal == Goal::Recover => {
+                let members = files::load_cluster(&self.dir).into_iter().chain(self.known.clone());
+                let mut former: Vec<String> = members.map(|member| member.address).collect();
+                former.sort();
+                former.dedup();
+                let mut identity = Identity::recovered(self.identity.get(), former);
+                if let Some(id) = self.identity.id() {
+                    identity.inherit(id, *self.recovered_at.lock());
+                }
+                // The lost members may have missed the last change of the certificates.
+                for tls in tls_settings::former(&self.dir).iter().chain(&self.tls) {
+                    identity.sign_recovery(&self.me.address, tls);
+                }
+                self.identity.set(identity)?;
+                self.keep(std::slice::from_ref(&self.me), self.moves(), self.lists())
+                    .map(drop)
+            }
+            // The node has moved, and its former address must not count as another member.
+            Plan::Recover => self
+                .keep(std::slice::from_ref(&self.me), self.moves(), self.lists())
+                .map(drop),
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) fn foreign_members(&self) -> Vec<String> {
+        self.foreign.lock().clone()
+    }
+
+    pub(crate) fn set_foreign_members(&self, addresses: Vec<String>) {
+        *self.foreign.lock() = addresses;
+    }
+
+    pub(crate) fn has_foreign_members(&self) -> bool {
+        !self.foreign.lock().is_empty()
+    }
+
+    pub(crate) fn is_foreign_member(&self, address: &str) -> bool {
+        self.foreign.lock().iter().any(|foreign| foreign == address)
+    }
+}
