@@ -2,7 +2,7 @@
 
 The archive gets a directory for each storage mode. In each, a node with the id 1 and a snapshot after every 8 entries has run
 STATEMENTS, and was killed. So a part of the data is in snapshots or the page file, and the rest is only in the log.
-A release with leases has also granted LEASES, with the numbers 1 to 3. scripts/build-released builds the libraries.
+A release with leases has also granted LEASES, with the numbers 1 to 3. scripts/build-released builds the library.
 The mode `shared` is a shared node in memory mode. With it come a `secret`, and tokens from the program beside the library.
 The mode `open` is a node of `dqlitepy_open`, with its default id and settings. `packed` is file mode with a packed log.
 The tokens expire after ten years, the longest possible time. Then write the archive again.
@@ -30,6 +30,15 @@ STATEMENTS = {
         *(f"UPDATE t SET is_changed = 1 WHERE id = {number * 20}" for number in range(1, CHANGED + 1)),
     ],
 }
+
+
+def check_rows(small, large):
+    assert small.execute("SELECT a FROM t ORDER BY rowid").fetchall() == [("text",), (b"\x00\xff",), (1.5,)]
+    assert small.execute("PRAGMA user_version").fetchall() == [(7,)]
+    expected = [(n, int(n % 20 == 0 and n <= CHANGED * 20), f"{n}{'x' * 3900}") for n in range(1, ROWS + 1)]
+    assert large.execute("SELECT * FROM t").fetchall() == expected
+    for connection in small, large:
+        assert connection.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
 
 
 def grant_leases(call, node):

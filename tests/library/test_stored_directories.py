@@ -12,14 +12,14 @@ from hrana.raw import Client, codes, execute
 from hrana.servers import SqlCluster
 from support import start_node
 
-from .stored_directories import CHANGED, ROWS
+from .stored_directories import check_rows
 
 DATA = Path(__file__).with_name("data")
 MODES = ("memory", "file")
 # Several releases share a version, so their commits name them. Those of 0.2 have storage format 1, and no file mode.
 STORED = [(release, "memory") for release in ("17726af", "14b2c6d", "04c4cbb")]
-WITH_FILE_MODE = ("0.3.0", "c8d048e5", "8ca97bfe", "815d2fb8", "f8473849", "e734c0ee", "385fb9b0", "2dada292")
-STORED += [(release, mode) for release in WITH_FILE_MODE for mode in MODES] + [("2dada292", "packed")]
+WITH_FILE_MODE = ("0.3.0", "c8d048e5", "8ca97bfe", "815d2fb8", "f8473849", "e734c0ee", "385fb9b0", "2dada292", "b1f5b600")
+STORED += [(release, mode) for release in WITH_FILE_MODE for mode in MODES] + [("2dada292", "packed"), ("b1f5b600", "packed")]
 
 
 def unpack(release, folder):
@@ -33,12 +33,7 @@ def connect(node, database):
 
 def check(node):
     with connect(node, "small.db") as small, connect(node, "large.db") as large:
-        assert small.execute("SELECT a FROM t ORDER BY rowid").fetchall() == [("text",), (b"\x00\xff",), (1.5,)]
-        assert small.execute("PRAGMA user_version").fetchall() == [(7,)]
-        expected = [(n, int(n % 20 == 0 and n <= CHANGED * 20), f"{n}{'x' * 3900}") for n in range(1, ROWS + 1)]
-        assert large.execute("SELECT * FROM t").fetchall() == expected
-        for connection in small, large:
-            assert connection.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
+        check_rows(small, large)
 
 
 @pytest.mark.parametrize("opened_as", [None, "memory", "file"])
@@ -55,7 +50,7 @@ def test_a_directory_has_all_its_data_and_takes_more(tmp_path, address, release,
                 assert small.execute("SELECT count(*) FROM starts").fetchall() == [(starts,)]
 
 
-@pytest.mark.parametrize("release", ["385fb9b0", "2dada292"])
+@pytest.mark.parametrize("release", ["385fb9b0", "2dada292", "b1f5b600"])
 def test_a_directory_of_open_has_all_its_data_and_takes_more(tmp_path, address, release):
     unpack(release, tmp_path)
     program = """if True:
@@ -75,17 +70,21 @@ def test_leases_keep_their_holders_and_continue_their_numbers(tmp_path, address,
     unpack("f8473849", tmp_path)
     with closing(start_node(address, tmp_path / mode, node_id=1)) as node, connect(node, "small.db") as small:
         # A holder of 0.5 leaves no proof that it has ended.
-        held = small.lease("held", timeout=0)
-        assert not held.acquire() and held.status()[:2] == ("former", 2)
-        assert small.lease("released").status() is None
+        held = small.hold_lease("held", timeout=0)
+        with pytest.raises(libdqlitepy.LeaseTakenError), held:
+            pass
+        assert held.status()[:2] == ("former", 2)
+        assert small.hold_lease("released").status() is None
         for number, name in enumerate(("released", "short", "new"), 4):
-            with small.lease(name, seconds=600, timeout=60) as lease:
+            with small.hold_lease(name, seconds=600, timeout=60) as lease:
                 assert lease.number == number
-                small.execute("INSERT INTO t VALUES (?)", [name])
+                with closing(lease.connect(autocommit=True)) as fenced:
+                    fenced.execute("INSERT INTO t VALUES (?)", [name])
 
 
-def test_a_killed_shared_node_is_shared_again_and_taken_over(tmp_path, address):
-    unpack("e734c0ee", tmp_path)
+@pytest.mark.parametrize("release", ["e734c0ee", "b1f5b600"])
+def test_a_killed_shared_node_is_shared_again_and_taken_over(tmp_path, address, release):
+    unpack(release, tmp_path)
     with (
         closing(start_node(address, tmp_path / "shared", node_id=1, shared=True)) as first,
         closing(start_node(address, tmp_path / "shared", node_id=1, shared=True)) as second,
@@ -93,12 +92,13 @@ def test_a_killed_shared_node_is_shared_again_and_taken_over(tmp_path, address):
         check(second)
         first.close()
         check(second)
-        with connect(second, "small.db") as small, small.lease("new", seconds=600, timeout=60) as lease:
+        with connect(second, "small.db") as small, small.hold_lease("new", seconds=600, timeout=60) as lease:
             assert lease.number == 4
 
 
-def test_tokens_keep_their_database_and_their_rights(tmp_path):
-    unpack("e734c0ee", tmp_path)
+@pytest.mark.parametrize("release", ["e734c0ee", "b1f5b600"])
+def test_tokens_keep_their_database_and_their_rights(tmp_path, release):
+    unpack(release, tmp_path)
     with SqlCluster(tmp_path / "cluster", 1) as cluster:
         cluster.secret.write_bytes((tmp_path / "tokens/secret").read_bytes())
         member = cluster.start()[1]

@@ -15,7 +15,7 @@ def replace(path, old, new):
     path.write_text(text.replace(old, str(new)))
 
 
-@pytest.mark.parametrize("release", ["f8473849", "e734c0ee", "385fb9b0", "2dada292"])
+@pytest.mark.parametrize("release", ["f8473849", "e734c0ee", "385fb9b0", "2dada292", "b1f5b600"])
 def test_a_service_continues_and_its_invitation_admits_a_host(hosts, tmp_path, release):
     first, second = hosts(2).nodes
     with tarfile.open(ROOT / f"tests/library/data/service-{release}.tar.xz") as archive:
