@@ -83,7 +83,7 @@ def check_rows(rows, acknowledged):
 
 @pytest.mark.parametrize(("option", "probe"), [("", "status"), ("--no-mount", "readyz")], ids=["mounted", "preloaded"])
 def test_no_write_is_lost_and_the_program_gets_no_error(site, option, probe):
-    prepare, upgrade, edit_unit = re.findall(r"```sh\n(.*?)```", (ROOT / "docs/operating/upgrades.md").read_text(), re.S)
+    prepare, upgrade, *_ = re.findall(r"```sh\n(.*?)```", (ROOT / "docs/operating/upgrades.md").read_text(), re.S)
     upgrade = with_line(upgrade, "apt install", installation("present"))
     if probe == "readyz":
         upgrade = with_line(upgrade, "until", "until curl -sf 127.0.0.1:9090/readyz; do sleep 0.1; done")
@@ -101,7 +101,6 @@ def test_no_write_is_lost_and_the_program_gets_no_error(site, option, probe):
         host.sh(upgrade)
     site.wait_for_commits()
     for host in site.hosts:
-        host.sh(edit_unit)
         host.sh(f"cmp /proc/{host.unit('MainPID')}/exe /shared/present/bin/dqlitepy")
         assert (host.unit("CanReload"), host.unit("NRestarts")) == ("no", "0")
 
