@@ -5,8 +5,12 @@ mod command;
 mod databases;
 mod folder;
 mod inspect;
+mod node_start;
+mod options;
 mod progress;
 mod restore;
+mod signals;
+mod summary;
 
 use clap::Subcommand;
 use dqlitepy_base::failure::Result;
@@ -17,7 +21,7 @@ pub(crate) use check::check_store;
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Copy a cluster's databases to a folder or a bucket, once or continuously; list and verify the backups
-    Backup(command::Backup),
+    Backup(options::Backup),
     /// Bring databases back from a backup: the newest state, or that of any earlier time
     Restore(restore::Restore),
     /// List the databases of a cluster
