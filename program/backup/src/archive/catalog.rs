@@ -65,7 +65,7 @@ pub fn history_ids_in(format: Format, store: &dyn Store, database: &str) -> Resu
 pub fn history_ids(store: &dyn Store, database: &str) -> Result<Vec<HistoryId>> {
     let mut timed = history_ids_in(Format::V1, store, database)?.into_iter().peekable();
     let mut ids = Vec::new();
-    // During an upgrade, members write both versions.
+    // During an upgrade from 0.2, members have written both versions.
     for numbered in history_ids_in(Format::V2, store, database)? {
         ids.extend(std::iter::from_fn(|| timed.next_if(|id| id.began <= numbered.began)));
         ids.push(numbered);
@@ -292,7 +292,7 @@ impl Catalog {
             })
         };
         let (timed, numbered) = (newest_in(Format::V1), newest_in(Format::V2));
-        // A member that still runs 0.2 may have taken over the backup. A time in the future does not prove that.
+        // During an upgrade, a member of 0.2 may have written last. A time in the future does not prove that.
         let is_newer = |timed: &Found<'_>| {
             let state = timed.state();
             numbered.is_none_or(|numbered| {

@@ -12,8 +12,8 @@ use crate::format::names::PAGE;
 pub struct Listed {
     pub name: String,
     pub bytes: u64,
-    /// No entry of the raft log after this one has changed the database. None from a leader that runs 0.2.
-    pub version: Option<u64>,
+    /// No entry of the raft log after this one has changed the database.
+    pub version: u64,
 }
 
 impl Listed {
@@ -36,7 +36,7 @@ pub fn listed_in(status: &Value) -> Option<Vec<Listed>> {
         Some(Listed {
             name: database["name"].as_str()?.to_owned(),
             bytes: database["bytes"].as_u64()?,
-            version: database["version"].as_u64(),
+            version: database["version"].as_u64().unwrap_or(u64::MAX),
         })
     });
     let mut listed: Vec<Listed> = listed
@@ -48,8 +48,8 @@ pub fn listed_in(status: &Value) -> Option<Vec<Listed>> {
 
 pub fn cannot_list() -> Failure {
     Failure::new(
-        "the leader runs go-dqlite or version 0.2, and cannot list its databases. What to do: upgrade it to 0.3, or for a \
-         backup, name each database",
+        "the leader runs go-dqlite, and cannot list its databases. What to do: transfer the leadership to a member with \
+         libdqlitepy, or for a backup, name each database",
     )
 }
 

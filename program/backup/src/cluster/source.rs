@@ -54,14 +54,14 @@ impl Survey {
         let (Some(applied), Some(listed)) = (self.index, self.find(database)) else {
             return false;
         };
-        (listed.version.unwrap_or(applied)..=applied).contains(&index)
+        (listed.version..=applied).contains(&index)
     }
 }
 
 /// What a read of one database found.
 #[derive(Clone, Copy)]
 pub struct Reading {
-    /// None from a leader without the page interface.
+    /// None from go-dqlite, which sends only dumps.
     pub version: Option<Version>,
     /// The database's size in pages.
     pub pages: u32,
@@ -130,8 +130,8 @@ pub trait Source: Send + Sync {
     /// Returns the clusters that this one was recovered from, each with the last log index that it got, if that is known.
     fn recovered_from(&self) -> Result<BTreeMap<ClusterId, Option<u64>>>;
 
-    /// Makes the leader keep the present state of all databases. Returns None if its release cannot do that.
-    fn hold(&self, cluster: ClusterId) -> Result<Option<Hold>>;
+    /// Makes the leader keep the present state of all databases.
+    fn hold(&self, cluster: ClusterId) -> Result<Hold>;
 
     /// Reads one consistent state: the pages changed after `since`, or all pages. Fails if another cluster than
     /// `cluster` answers, unless that is `UNKNOWN`. `at` is the index of a hold, or None for the present state.
@@ -288,12 +288,9 @@ impl Source for Remote {
         read_pages(&self.open(cluster, database)?, since, at, take, progress)
     }
 
-    fn hold(&self, cluster: ClusterId) -> Result<Option<Hold>> {
+    fn hold(&self, cluster: ClusterId) -> Result<Hold> {
         let (session, asked) = (self.open(cluster, CATALOG)?, Moment::now());
-        match session.hold_databases() {
-            Err(error) if error.kind() == NO_PAGES => Ok(None),
-            index => Ok(Some(Hold::new(index?, asked, Some(session)))),
-        }
+        Ok(Hold::new(session.hold_databases()?, asked, Some(session)))
     }
 }
 

@@ -87,7 +87,7 @@ fn is_covered_now(job: &Job, address: &str) -> Result<bool> {
     let leader = (!members.is_empty()).then(|| client.leader().ok()).flatten();
     let status = client.status(leader.as_deref().unwrap_or(address))?;
     let last_change = || {
-        let versions = listed_in(&status)?.into_iter().map(|it| it.version.unwrap_or(u64::MAX));
+        let versions = listed_in(&status)?.into_iter().map(|it| it.version);
         Some(versions.max().unwrap_or(0))
     };
     let is_stored = |index: u64| index >= *job.last_commit.get_or_init(|| last_change().unwrap_or(u64::MAX));

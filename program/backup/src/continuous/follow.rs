@@ -113,7 +113,7 @@ pub struct Supervisor {
     clock_set: Moment,
     /// The moment and the log index of a survey with which the store has not caught up yet.
     unconfirmed: Option<(Moment, Option<u64>)>,
-    cycles: Cycles,
+    pub(crate) cycles: Cycles,
     gate: Gate,
     gate_log: RetryLog,
     survey_log: RetryLog,

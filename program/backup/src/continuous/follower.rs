@@ -145,7 +145,6 @@ impl Follower {
             (Some(writer), _) => writer.confirm(survey),
             (None, Some(empty)) => match survey.find(&self.database) {
                 Some(listed) if listed.has_tables() => false,
-                Some(listed) if listed.version.is_none() => empty.at.elapsed() < EMPTY_EVERY,
                 Some(_) => (empty.index).is_some_and(|index| survey.shows_no_change(&self.database, index)),
                 None => survey.lacks(&self.database) || empty.at.elapsed() < EMPTY_EVERY,
             },

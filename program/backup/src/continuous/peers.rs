@@ -144,7 +144,7 @@ impl Peer {
     pub(crate) fn await_last_changes(&mut self, pause: &dyn Fn()) -> Result<bool> {
         self.is_stopping = true;
         let databases = self.survey()?.databases;
-        let last_change = databases.and_then(|all| all.values().map(|it| it.version.unwrap_or(u64::MAX)).max());
+        let last_change = databases.and_then(|all| all.values().map(|it| it.version).max());
         self.read_lease()?;
         let before = self.lease.clone();
         while self.is_waiting {

@@ -10,7 +10,7 @@ use dqlitepy_base::failure::Result;
 use serde_json::{Value, json};
 
 use super::descent::CHANGED;
-use super::heartbeat::{EXPIRY, LEASE, RENEW_EVERY, heartbeat_path, read_json};
+use super::heartbeat::{EXPIRY, RENEW_EVERY, heartbeat_path, read_json};
 use super::owners::{Digest, Event, Owners, Succession};
 use super::roster;
 use crate::cluster::source::Source;
@@ -19,7 +19,7 @@ use crate::moment::Moment;
 use crate::store::Store;
 use crate::variation::keeps;
 
-/// A cluster lists the owners this often even if `CHANGED` stays the same, because earlier releases do not write that file.
+/// A cluster lists the owners this often even if `CHANGED` stays the same, because a write of that file can fail.
 const LIST_EVERY: Duration = Duration::from_secs(60);
 
 /// What a cluster may do in a store.
@@ -253,15 +253,15 @@ fn read_heartbeats(store: &dyn Store, source: &dyn Source, owners: &Owners) -> R
     let mut paths: Vec<String> = owners.living().into_iter().map(heartbeat_path).collect();
     let has_owner = !paths.is_empty();
     if !has_owner {
-        // A cluster without an id and a backup of 0.2 record no owner.
-        paths = vec![heartbeat_path(ClusterId::UNKNOWN), LEASE.to_owned()];
+        // A cluster without an id records no owner.
+        paths.push(heartbeat_path(ClusterId::UNKNOWN));
     }
     let mut heartbeats = Vec::new();
     for path in paths {
         heartbeats.extend(read_json(store, &path)?);
     }
     if !has_owner && !heartbeats.is_empty() {
-        // They may come from this very cluster, before its upgrade.
+        // The heartbeat may come from this very cluster, while go-dqlite led it.
         let members = source.members()?;
         heartbeats.retain(|heartbeat| members.iter().all(|member| heartbeat["member"] != **member));
     }

@@ -16,7 +16,7 @@ use crate::store::Store;
 pub const RENEW_EVERY: Duration = Duration::from_secs(5);
 /// The writer of a heartbeat or a lease that has not changed for this long counts as dead.
 pub const EXPIRY: Duration = Duration::from_secs(15);
-/// The file in which members with `serve --backup` agree on one of them. Members that run 0.2 use it too.
+/// The file in which members with `serve --backup` agree on one of them.
 pub const LEASE: &str = "v1/.lease.json";
 
 /// A continuous backup of all databases has run from `since`, and has every write that was acknowledged before `until`.
@@ -92,9 +92,8 @@ pub fn last_sign(store: &dyn Store, cluster: ClusterId) -> Option<(Time, String)
 /// What the last backup of a cluster has left.
 pub struct Sign {
     pub time: Time,
+    /// Then a step or a mark follows each new version of a database within seconds, even if no page has changed.
     pub is_continuous: bool,
-    /// A step or a mark follows each new version of a database within seconds, even if no page has changed. Since 0.9.0.
-    pub records_versions: bool,
 }
 
 /// Whether the store has answered that it lacks the cluster's heartbeat.
@@ -109,7 +108,6 @@ pub fn last_backup(store: &dyn Store, cluster: ClusterId) -> Result<Option<Sign>
         signs.extend(content["renewed"].as_u64().map(|time| Sign {
             time: Time(time),
             is_continuous,
-            records_versions: content["versions"] == true,
         }));
     }
     // A time in the future must not hide the other one.

@@ -97,7 +97,8 @@ impl FirstStart {
         cluster: Option<ClusterId>,
     ) -> Result<Option<Self>> {
         let file = Path::new(directory).join(PENDING_FILE);
-        let is_resumed = file.exists();
+        // Ours is empty. Any other file with that name is the user's.
+        let is_resumed = file.symlink_metadata().is_ok_and(|it| it.is_file() && it.len() == 0);
         let is_new = || !dqlitepy::inspect_directory(directory).is_ok_and(|found| found["node"]["address"].is_string());
         if !(is_resumed || (store.is_some() && is_new())) {
             if time.is_some() {
@@ -107,6 +108,13 @@ impl FirstStart {
                 );
             }
             return Ok(None);
+        }
+        if !is_resumed && file.symlink_metadata().is_ok() {
+            return Err(Failure::new(format!(
+                "no node has written {}, but a restore needs that name. What to do: give the node a directory of its own, or move \
+                 the file away",
+                file.display()
+            )));
         }
         let origin = store.map(|store| {
             Ok::<_, Failure>(Origin {

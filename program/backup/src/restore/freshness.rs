@@ -62,7 +62,6 @@ pub fn judge(store: &dyn Store, survey: &Survey, warnings: &mut Vec<String>) -> 
     let Some(Sign {
         time: last,
         is_continuous,
-        records_versions,
     }) = last_backup(store, cluster)?
     else {
         return Ok(Some(Staleness::Silent("has no backup of this cluster".to_owned())));
@@ -106,7 +105,7 @@ pub fn judge(store: &dyn Store, survey: &Survey, warnings: &mut Vec<String>) -> 
             return Some(format!("lacks this cluster's {name}"));
         };
         // A heartbeat also confirms a history whose last files are gone, so only the index proves that no write is missing.
-        let lacks_writes = records_versions && Some(state.index) < *version && keeps("lost_end");
+        let lacks_writes = is_continuous && state.index < *version && keeps("lost_end");
         if lacks_writes {
             return Some(format!("lacks writes to {name} since {}", state.time));
         }

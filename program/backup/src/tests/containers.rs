@@ -44,7 +44,8 @@ struct Model {
     random: Random,
     /// The databases after each entry of the log.
     log: RefCell<BTreeMap<u64, moments::Values>>,
-    has_old_leader: bool,
+    /// The backup has given its cycles up, as it does while it lags.
+    reads_separately: bool,
     world: World,
     node: Node,
     supervisor: Option<Supervisor>,
@@ -86,7 +87,7 @@ impl Model {
         let mut model = Self {
             random,
             log: RefCell::default(),
-            has_old_leader: false,
+            reads_separately: false,
             world,
             node,
             supervisor: None,
@@ -188,8 +189,10 @@ impl Model {
     /// Lets half a second pass. With `lags`, only some uploads finish.
     fn tick(&mut self, lags: bool) {
         self.world.state().pass(500);
-        self.world.state().clusters.get_mut(&self.node.id).unwrap().cannot_hold = self.has_old_leader;
         if let Some(supervisor) = &mut self.supervisor {
+            if self.reads_separately {
+                supervisor.cycles.give_up();
+            }
             supervisor.tick();
             if lags {
                 supervisor.pools.changes.run_next();
@@ -410,7 +413,7 @@ impl Model {
 fn restores_bring_what_was_stored_in_containers() {
     for_each_seed(|seed| {
         let mut model = Model::new(seed);
-        model.has_old_leader = seed % 3 == 0;
+        model.reads_separately = seed % 3 == 0;
         (0..50).for_each(|_| model.step());
         model.check_retention();
     });

@@ -108,9 +108,8 @@ impl Model {
     }
 
     /// Puts a cluster with a new id at a site's address.
-    fn found(&mut self, site: usize, mut cluster: Cluster) {
+    fn found(&mut self, site: usize, cluster: Cluster) {
         let id = ClusterId(1 + u128::from(self.below(u64::MAX)));
-        cluster.is_old = self.below(4) == 0;
         let mut state = self.world.state();
         state.clusters.remove(&self.id(site));
         state.clusters.insert(id, cluster);

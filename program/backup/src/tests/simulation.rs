@@ -34,11 +34,7 @@ pub(super) struct Database {
 #[derive(Clone, Default)]
 pub(super) struct Cluster {
     pub(super) is_down: bool,
-    /// Its leader runs 0.2, and does not report the versions of databases.
-    pub(super) is_old: bool,
     pub(super) index: u64,
-    /// Its leader runs 0.4.
-    pub(super) cannot_hold: bool,
     pub(super) fails_holds: bool,
     pub(super) holds: BTreeMap<u64, BTreeMap<String, Database>>,
     pub(super) recovered_from: BTreeMap<ClusterId, Option<u64>>,
@@ -253,7 +249,7 @@ impl Source for Address {
             let listed = Listed {
                 name: name.clone(),
                 bytes: 2 * PAGE as u64,
-                version: (!cluster.is_old).then_some(database.version.index),
+                version: database.version.index,
             };
             (name.clone(), listed)
         });
@@ -278,7 +274,7 @@ impl Source for Address {
         Ok(self.world.state().running(self.id())?.recovered_from.clone())
     }
 
-    fn hold(&self, pinned: ClusterId) -> Result<Option<Hold>> {
+    fn hold(&self, pinned: ClusterId) -> Result<Hold> {
         let mut state = self.world.state();
         let asked = state.pass(1);
         state.running(pinned)?;
@@ -287,7 +283,7 @@ impl Source for Address {
             return Err(Failure::new("no room for a hold"));
         }
         cluster.holds.insert(cluster.index, cluster.databases.clone());
-        Ok((!cluster.cannot_hold).then(|| Hold::new(cluster.index, asked, None)))
+        Ok(Hold::new(cluster.index, asked, None))
     }
 
     fn read(

@@ -1,6 +1,6 @@
 //! Holds a state of a database back until the store has the files of `run --files` that it may refer to.
 //!
-//! It serves while each database is read on its own: from a leader of 0.4, by name, or while the backup lags.
+//! It serves while each database is read on its own: by name, or while the backup lags.
 
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -58,7 +58,10 @@ impl FilesFirst {
         else {
             return;
         };
-        let last_change = source.survey().ok().and_then(|survey| survey.find(FILES)?.version);
+        let last_change = source
+            .survey()
+            .ok()
+            .and_then(|survey| Some(survey.find(FILES)?.version));
         let needed = last_change.unwrap_or(u64::MAX).min(read.index);
         let waited = self
             .changed

@@ -145,9 +145,7 @@ fn is_replaced(old: &History, kept: &History, margin: Duration) -> bool {
 /// Deletes a history so that readers see either all of its states or none. Files of other programs stay.
 fn delete(store: &dyn Store, database: &str, id: HistoryId, notes: &Notes) -> Result<()> {
     let folder = id.folder(database);
-    let mut names: Vec<String> = store.list(&folder)?.files.into_iter().map(|(name, _)| name).collect();
-    // 0.2 does not know the flag. Deleting from the end leaves it a shorter history.
-    names.sort_by(|a, b| b.cmp(a));
+    let names: Vec<String> = store.list(&folder)?.files.into_iter().map(|(name, _)| name).collect();
     let delete_all = |is_wanted: &dyn Fn(&str) -> bool| {
         let names: Vec<&String> = names.iter().filter(|name| is_wanted(name)).collect();
         let delete = |name: &&String| store.delete(&format!("{folder}/{name}"));

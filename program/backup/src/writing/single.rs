@@ -43,7 +43,7 @@ pub struct Copied {
 pub fn take_over(job: &Job) -> Result<()> {
     let cluster = job.source.survey()?.cluster.known().ok_or_else(|| {
         Failure::new(
-            "--take-over needs a cluster with an id, and the leader reports none. What to do: upgrade all members",
+            "--take-over needs a cluster with an id, and the leader reports none. What to do: replace the members that run go-dqlite",
         )
     })?;
     let store = &*job.target.store;
@@ -138,7 +138,7 @@ fn fix_moment(job: &Job, origin: &mut Origin) -> Result<Option<Failure>> {
     }
     let cluster = origin.survey.cluster;
     let (hold, failure) = match job.source.hold(cluster) {
-        Ok(hold) => (hold.map(Arc::new), None),
+        Ok(hold) => (Some(Arc::new(hold)), None),
         Err(failure) => (None, Some(failure)),
     };
     // A catalog that cannot be read must not prevent the other copies either. Its own copy reports the error.

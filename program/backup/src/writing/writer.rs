@@ -53,7 +53,7 @@ impl Origin {
             // These may have been deleted after the hold.
             for (name, listed) in before.databases.iter().flatten().filter(|(_, it)| it.has_tables()) {
                 let changed = || Listed {
-                    version: Some(u64::MAX),
+                    version: u64::MAX,
                     ..listed.clone()
                 };
                 databases.entry(name.clone()).or_insert_with(changed);
@@ -433,7 +433,7 @@ impl Writer {
     /// Whether the mark in the store names the last step, and has reached the surveyed version. A version can rise while all
     /// pages stay the same, and the check would take that for lost steps.
     pub fn is_marked(&self, survey: &Survey) -> bool {
-        let version = survey.find(&self.database).and_then(|it| it.version);
+        let version = survey.find(&self.database).map(|it| it.version);
         self.mark
             .is_some_and(|mark| mark.number == self.last.number && Some(mark.index) >= version)
     }

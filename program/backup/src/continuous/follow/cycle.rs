@@ -25,7 +25,7 @@ use crate::writing::writer::Origin;
 const RESUME_AFTER: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
-pub(super) struct Cycles {
+pub(crate) struct Cycles {
     running: Option<Cycle>,
     last_began: Option<Moment>,
     /// When the first cycle began that no complete one has followed.
@@ -54,7 +54,7 @@ enum Stage {
 }
 
 impl Cycles {
-    pub(super) fn give_up(&mut self) {
+    pub(crate) fn give_up(&mut self) {
         (self.running, self.incomplete, self.given_up) = (None, None, Some(Moment::now()));
     }
 
@@ -148,10 +148,7 @@ impl Supervisor {
     fn begin_cycle(&mut self, before: &Survey) -> Result<()> {
         self.cycles.last_began = Some(Moment::now());
         self.cycles.incomplete.get_or_insert_with(Moment::now);
-        let Some(hold) = self.job.source.hold(before.cluster)?.map(Arc::new) else {
-            self.cycles.give_up();
-            return Ok(());
-        };
+        let hold = Arc::new(self.job.source.hold(before.cluster)?);
         let Some(mut origin) = self.survey().filter(|it| it.survey.cluster == before.cluster) else {
             return Ok(());
         };

@@ -16,7 +16,7 @@ use super::variables::variable;
 
 /// Returns two clients for a bucket. The second one sends a checksum with each upload.
 pub(super) fn clients(bucket: &str) -> Result<(Arc<dyn ObjectStore>, Arc<dyn ObjectStore>)> {
-    // 0.2 reads no profiles. A profile's region or endpoint must not send the backups of such a setup elsewhere.
+    // A profile's region or endpoint belongs to its own keys, and must not send these backups elsewhere.
     let profile = match aws_keys::are_in_environment() {
         true => Profile::default(),
         false => Profile::selected()?,

@@ -26,13 +26,7 @@ fn passes(model: &Model) -> bool {
 fn restores_bring_what_was_stored_if_the_check_passes() {
     for_each_seed(|seed| {
         let mut model = Model::new(seed);
-        // Neither a leader of 0.2 nor a single backup promises the last seconds.
-        model
-            .world
-            .state()
-            .clusters
-            .values_mut()
-            .for_each(|it| it.is_old = false);
+        // A single backup does not promise the last seconds.
         model.world.state().files.clear();
         for round in 0..30 {
             if round % 12 == 0 {
