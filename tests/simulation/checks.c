@@ -229,25 +229,6 @@ static void check_members(struct node *node, uint64_t members)
 	}
 }
 
-/* Earlier releases count their lease from the moment at which they appended an entry that has been committed since. */
-static void follow_earlier_lease(struct node *node, bool has_changed)
-{
-	struct process *process = node->process;
-	if (has_changed || raft_of(node)->configuration_uncommitted_index != 0) {
-		process->proving_index = process->proven_at = 0;
-		EACH_NODE(other)
-		{
-			process->beat_proven_at[other->id] = 0;
-		}
-	}
-	process->has_beaten &= leads(node);
-	if (node->release != CURRENT && process->proving_index != 0 && raft_of(node)->commit_index >= process->proving_index) {
-		reach(EARLIER_LEASE);
-		process->proven_at = process->proving_since;
-		process->proving_index = 0;
-	}
-}
-
 void check_step(struct node *node)
 {
 	static const char *const states[] = { [RAFT_FOLLOWER] = "follower", [RAFT_CANDIDATE] = "candidate", [RAFT_LEADER] = "LEADER" };
@@ -270,25 +251,6 @@ void check_step(struct node *node)
 	process->seen_members = members;
 	check_commits(node);
 	check_members(node, members);
-	follow_earlier_lease(node, has_changed);
-}
-
-/* Only voters of this release keep their promises, so the lease of an earlier one is checked only if there is no second one. */
-static bool has_earlier_lease(const struct node *node)
-{
-	const struct process *process = node->process;
-	const struct raft_configuration *members = &raft_of(node)->configuration;
-	uint64_t length = process->has_beaten ? 600 : settings.election_timeout / 2, clock = clock_of(node);
-	unsigned promises = 0;
-	EACH_NODE(other)
-	{
-		if (other != node && other->release != CURRENT) {
-			return false;
-		}
-		bool votes = configurationIndexOfVoter(members, other->id) < members->n;
-		promises += votes && (other == node || clock < process->beat_proven_at[other->id] + length);
-	}
-	return clock < process->proven_at + length || 2 * promises > configurationVoterCount(members);
 }
 
 /* Checks the read that each leader would answer at this moment, also a paused one. */
@@ -303,8 +265,7 @@ void check_leases(void)
 		}
 		struct glue_view view = glue_view_of(raft_of(node));
 		bool renew = false;
-		if (node->release == CURRENT ? glue_rules_has_lease(node->process->glue.rules, &view, false, clock_of(node), &renew)
-					     : has_earlier_lease(node)) {
+		if (node->release == CURRENT && glue_rules_has_lease(node->process->glue.rules, &view, false, clock_of(node), &renew)) {
 			violation("stale read: node %" PRIu64 " has a lease in term %" PRIu64 ", and entry %" PRIu64
 				  " was committed in term %" PRIu64,
 				  node->id, raft_of(node)->current_term, committed, history[committed].committed_in);

@@ -32,7 +32,6 @@ static void write_ended(struct raft_apply *apply, int status)
 static void begin_write(void *data, uint64_t number)
 {
 	struct raft *raft = raft_of(here);
-	struct process *process = here->process;
 	if (!leads(here) || logLastIndex(raft->log) > raft->commit_index + MOST_UNCOMMITTED) {
 		return;
 	}
@@ -42,9 +41,6 @@ static void begin_write(void *data, uint64_t number)
 	if (raft_apply(raft, &write->apply, &command, 1, write_ended) != 0) {
 		free(command.base);
 		free(write);
-	} else if (process->proving_index == 0) {
-		process->proving_index = write->apply.index;
-		process->proving_since = clock_of(here);
 	}
 }
 
@@ -83,7 +79,7 @@ static void begin_read(void *data, uint64_t number)
 		return;
 	}
 	if (here->release != CURRENT) {
-		/* check_leases checks every read that it could answer. */
+		/* go-dqlite does not prove its reads. */
 		last_read_began = now;
 		return;
 	}

@@ -48,9 +48,6 @@ static void take_answer(void *data, uint64_t from)
 	beating->unanswered -= beating->unanswered > 0;
 	beating->was_answered = true;
 	glue_rules_take_beat_answer(rules(), from, answer, clock_of(here));
-	if (answer->term == raft_of(here)->current_term && answer->patience != 0) {
-		here->process->beat_proven_at[from] = answer->sent_at;
-	}
 	free(answer);
 }
 
@@ -85,7 +82,6 @@ static bool send_beat(struct node *voter)
 		on_loop(here, 0, wake_loop, NULL, 0);
 		return false;
 	}
-	here->process->has_beaten = true;
 	if (route == OPEN && !chance(settings.loss)) {
 		on_thread(voter, latency() + distance(here, voter), answer_beat, copy_of(&(struct raft_buffer){ &beat, sizeof beat }).base, here->id);
 	}

@@ -63,9 +63,9 @@ static void create_cluster(void)
 		/* The rates of two clocks differ by 15% at most. */
 		node->clock_rate = chance(500) ? 930 + below(140) : chance(500) ? 930 : 1069;
 		node->clock_offset = 100000 + below(1000000);
-		node->release = !chance(earlier) ? CURRENT : chance(500) ? EARLIER : EARLIER_WITH_BEATS;
+		node->release = chance(earlier) ? EARLIER : CURRENT;
 		if (node->release != CURRENT) {
-			trace_milestone(node, "is of an earlier release");
+			trace_milestone(node, "runs go-dqlite");
 		}
 		if (node->id <= settings.voters || settings.is_calm || chance(500)) {
 			configurationAdd(&members, node->id, node->address, node->id <= settings.voters ? RAFT_VOTER : RAFT_STANDBY);

@@ -116,8 +116,6 @@ static struct packet *pack(const struct node *from, const struct raft_message *m
 		copy->request_vote_result.version = RAFT_REQUEST_VOTE_RESULT_VERSION;
 	} else if (copy->type == RAFT_IO_APPEND_ENTRIES_RESULT && from->release != CURRENT) {
 		copy->append_entries_result.features = 0;
-	} else if (copy->type == RAFT_IO_APPEND_ENTRIES_RESULT && from->lacks_read_leases) {
-		copy->append_entries_result.features &= ~(GLUE_TAKES_LEASE_MESSAGES | GLUE_TAKES_NOTICES);
 	}
 	return packet;
 }
@@ -130,10 +128,6 @@ static void receive(void *data, uint64_t number)
 	struct process *process = here->process;
 	const void *held = process->glue.promises.held;
 	enum glue_note_kind note = glue_note_in(&packet->message).kind;
-	if (note >= GLUE_LEASE_ASK && here->lacks_read_leases) {
-		free(packet);
-		return;
-	}
 	trace_message(&packet->message);
 	if (packet->encoded.base != NULL) {
 		receive_deltas(&packet->message, packet->encoded);

@@ -164,7 +164,7 @@ void boot(void *data, uint64_t number)
 	glue->codec = glue_codec_new();
 	if (settings.has_pages) {
 		serve_pages();
-		here->process->knows_deltas = here->release == CURRENT && !here->lacks_read_leases && chance(850);
+		here->process->knows_deltas = here->release == CURRENT && chance(850);
 	}
 	if (raft_start(raft) != 0) {
 		violation("node %" PRIu64 " does not start: %s", here->id, raft->errmsg);

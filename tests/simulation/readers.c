@@ -17,7 +17,7 @@ struct read {
 
 static bool reads(const struct node *node)
 {
-	return node->process != NULL && node->release == CURRENT && !node->lacks_read_leases && raft_of(node)->state == RAFT_FOLLOWER;
+	return node->process != NULL && node->release == CURRENT && raft_of(node)->state == RAFT_FOLLOWER;
 }
 
 static void note_holder(void)
@@ -28,7 +28,7 @@ static void note_holder(void)
 	report->reached[HOLDER_WITHOUT_VOTE] += configurationIndexOfVoter(members, here->id) == members->n;
 	EACH_NODE(other)
 	{
-		report->reached[HOLDER_BESIDE_EARLIER] += other->release != CURRENT || other->lacks_read_leases;
+		report->reached[HOLDER_BESIDE_EARLIER] += other->release != CURRENT;
 	}
 }
 
@@ -73,7 +73,6 @@ void start_readers(void)
 {
 	EACH_NODE(node)
 	{
-		node->lacks_read_leases = chance(50);
 		if (chance(600)) {
 			in_world(0, run_reader, node, chance(850) ? 0 : between(20, 2000));
 		}

@@ -43,8 +43,8 @@ struct disk {
 	struct raft_snapshot *snapshot;
 };
 
-/* An earlier release sends no lease requests and promises nothing, but relies on a long lease. */
-enum release { CURRENT, EARLIER, EARLIER_WITH_BEATS };
+/* EARLIER stands for go-dqlite, which sends no lease requests, promises nothing and has no lease. */
+enum release { CURRENT, EARLIER };
 
 /* What a crash ends. */
 struct process {
@@ -64,10 +64,6 @@ struct process {
 	unsigned short seen_state;
 	raft_index seen_commit;
 	uint64_t seen_members;
-	/* The lease of an earlier release, by the node's clock. */
-	raft_index proving_index;
-	uint64_t proving_since, proven_at, beat_proven_at[MOST_NODES + 1];
-	bool has_beaten;
 	bool knows_deltas; /* drawn at each start, as if the node was upgraded or downgraded */
 };
 
@@ -78,7 +74,6 @@ struct node {
 	uint64_t clock_offset, clock_rate; /* per mille */
 	struct disk disk;
 	struct process *process; /* NULL: it has crashed */
-	bool lacks_read_leases; /* as 0.3, which is CURRENT otherwise */
 	micros remoteness;	/* added to the latency of each message from or to another host */
 	bool host_is_down;
 	bool was_set_back; /* its directory was replaced by an earlier copy */
@@ -146,7 +141,7 @@ void start_node(struct node *node);
 /* The first event of a process. */
 void boot(void *data, uint64_t number);
 void crash_node(struct node *node, bool with_host);
-/* An earlier release forgets whatever the rules have promised. */
+/* A node of go-dqlite forgets whatever the rules have promised. */
 void forget_promises(struct node *node);
 
 /* ---- disk.c ---- */
@@ -288,13 +283,12 @@ bool has_recovered(micros since);
 	X(HOLDER_READ, "follower answers a read under its lease") \
 	X(HOLDER_OF_FIVE, "the same among five or more voters") \
 	X(HOLDER_WITHOUT_VOTE, "the same on a stand-by") \
-	X(HOLDER_BESIDE_EARLIER, "the same beside a member of an earlier release") \
+	X(HOLDER_BESIDE_EARLIER, "the same beside a member of go-dqlite") \
 	X(FOLLOWER_WAITED, "follower answers a read after waiting") \
 	X(FOLLOWER_REFUSED, "follower refuses a read") \
 	X(BOUNDED_READ, "follower answers a bounded read") \
 	X(COMMIT_HELD, "commit waits for the holder of a lease") \
 	X(LEASE_BY_THREAD, "lease message on a heartbeat connection") \
-	X(EARLIER_LEASE, "lease of an earlier release renewed") \
 	X(SILENCE, "silence noticed by the heartbeat thread") \
 	X(WRITES_LOST, "unsynced write dropped by a crash") \
 	X(FILES_CRASHED, "crash of a node with the log store") \
@@ -316,7 +310,6 @@ bool has_recovered(micros since);
 	X(RUN_AGAIN, "program has lost the commits before its own") \
 	X(SHARED_READ, "worker has found a valid shared state") \
 	X(TAKEN_OVER, "lease of a host has expired") \
-	X(EXPIRED_ON_EARLIER, "the same on a leader of 0.5") \
 	X(AGED_UNASKED, "lease has aged before the leader was first asked") \
 	X(INSTANCE_COMMITTED, "instance has committed behind its fence") \
 	X(FENCED_OFF, "commit of a former instance refused") \

@@ -362,8 +362,8 @@ with_rules! {
     fn glue_rules_start(rules, election_timeout: u64, now: u64) {
         rules.promise.after_start(election_timeout, now);
     }
-    fn glue_rules_receive_append(rules, from: u64, term: u64, previous_index: u64, has_entries: bool, now: u64) {
-        rules.receive_append(from, term, previous_index, has_entries, now);
+    fn glue_rules_receive_append(rules, from: u64, previous_index: u64, has_entries: bool, now: u64) {
+        rules.receive_append(from, previous_index, has_entries, now);
     }
     fn glue_rules_wait_before_vote(rules, now: u64) -> u64 {
         rules.wait_before_vote(now)
@@ -371,9 +371,6 @@ with_rules! {
 
     fn glue_rules_answer_beat(rules, from: u64, beat: &Beat, now: u64) -> Beat {
         rules.answer_beat(from, *beat, now)
-    }
-    fn glue_rules_take_over(rules, now: u64) {
-        rules.silence.take_over(&rules.cluster, now);
     }
     // 0: none.
     fn glue_rules_loop_deadline(rules) -> u64 {

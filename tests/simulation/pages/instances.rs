@@ -56,8 +56,6 @@ struct Leader {
     elected: Duration,
     /// The tokens that it has seen, with their last renewals.
     renewals: BTreeMap<String, Duration>,
-    /// The timers of a process that runs 0.5. They start at a term's first statement, and take no token as announced.
-    earlier: Option<LeaseTimers>,
 }
 
 #[derive(Default)]
@@ -130,18 +128,8 @@ fn fence_of(token: u64) -> String {
 // ---- the leader ----
 
 impl Leader {
-    /// Returns the timers that this process uses, and the token as they know it.
-    fn timers<'a>(&'a self, current: &'a LeaseTimers, name: &'a str, now: Duration) -> (&'a LeaseTimers, &'a [u8]) {
-        let Some(earlier) = &self.earlier else {
-            return (current, name.as_bytes());
-        };
-        earlier.note_leadership(self.term, now);
-        (earlier, name.trim_start_matches(ANNOUNCED).as_bytes())
-    }
-
-    fn renew(&mut self, current: &LeaseTimers, name: &str, now: Duration) -> bool {
-        let (timers, token) = self.timers(current, name, now);
-        let is_renewed = timers.renew(token, now);
+    fn renew(&mut self, timers: &LeaseTimers, name: &str, now: Duration) -> bool {
+        let is_renewed = timers.renew(name.as_bytes(), now);
         if is_renewed {
             self.renewals.insert(name.to_owned(), now);
         }
@@ -149,12 +137,9 @@ impl Leader {
     }
 
     /// Also checks that the lease lasts no longer than one length after the election and the last renewal.
-    fn remaining(&mut self, current: &LeaseTimers, name: &str, length: Duration, now: Duration) -> Duration {
-        let (timers, token) = self.timers(current, name, now);
-        let remaining = timers.remaining(token, length, now);
-        if remaining.is_zero() && self.earlier.is_some() {
-            reach(c"EXPIRED_ON_EARLIER");
-        } else if remaining < length && !self.renewals.contains_key(name) {
+    fn remaining(&mut self, timers: &LeaseTimers, name: &str, length: Duration, now: Duration) -> Duration {
+        let remaining = timers.remaining(name.as_bytes(), length, now);
+        if remaining < length && !self.renewals.contains_key(name) {
             reach(c"AGED_UNASKED");
         }
         let unseen = if name.starts_with(ANNOUNCED) {
@@ -164,7 +149,7 @@ impl Leader {
         };
         let renewed = *self.renewals.entry(name.to_owned()).or_insert(unseen);
         let due = (renewed.max(self.elected) + length).saturating_sub(now);
-        if self.earlier.is_none() && remaining > due {
+        if remaining > due {
             violation(format!("late expiry: {name} has {remaining:?} left instead of {due:?}"));
         }
         remaining
@@ -174,10 +159,7 @@ impl Leader {
 #[unsafe(no_mangle)]
 extern "C" fn note_election(node: u32, term: u64, now_ms: u64) {
     with(|state| {
-        let leader = state.leaders.entry(process_of(node)).or_insert_with(|| Leader {
-            earlier: (!state.hosts.is_empty() && chance(250)).then(LeaseTimers::default),
-            ..Leader::default()
-        });
+        let leader = state.leaders.entry(process_of(node)).or_default();
         (leader.term, leader.elected) = (term, Duration::from_millis(now_ms));
     });
 }
@@ -207,9 +189,8 @@ pub(crate) fn evaluate(
             }
             Some(Purpose::Renew(token)) => *token == found && leader.renew(timers, &name, now),
             Some(Purpose::Claim(host, claim)) => {
-                let (used, token) = leader.timers(timers, &name, now);
                 claim.former == name
-                    && (!claim.needs_expiry || used.expire(token, length, now))
+                    && (!claim.needs_expiry || timers.expire(name.as_bytes(), length, now))
                     && (!state.hosts[*host].announces || leader.renew(timers, &claimed, now))
             }
             Some(Purpose::Release(token)) => *token == found,

@@ -22,7 +22,7 @@ pub struct Question {
     /// A nonce, sent in the term field of the pre-vote request. Replies echo it, which matches them to this query.
     pub number: u64,
     /// The last log term and index that this member claims in its pre-vote request. By granting the request, a peer confirms that
-    /// its own log is not newer. Peers that run go-dqlite or version 0.2 of this library grant it only while they have no leader.
+    /// its own log is not newer. Peers that run go-dqlite grant it only while they have no leader.
     pub bound: LogEnd,
     /// The leader's id if the leader must also be asked where its log ends, or else 0. Set only if the leader was elected after
     /// this member's data loss.
@@ -243,7 +243,7 @@ impl Doubt {
         term_beyond(self.last_term, heard).filter(|_| self.has_leapt && heard >= term)
     }
 
-    /// Returns true if this answer of the leader of `term` makes an election necessary. A leader of 0.3 or later would have sent
+    /// Returns true if this answer of the leader of `term` makes an election necessary. A leader of this library would have sent
     /// a report. A refusal with an ordinary term answers no question: members send one to make raft open a connection.
     pub fn deposes_leader(&self, term: u64, answered_term: u64, granted: bool) -> bool {
         !granted && is_question(answered_term, 0) && self.needs_new_term(term)
@@ -284,7 +284,7 @@ impl Doubt {
     }
 
     /// Processes a reply in which a non-leader reports where its log ends. `number` identifies the query that it answers. Only
-    /// libdqlitepy 0.3 and later send such a report. Returns true if the next query should be sent immediately.
+    /// this library send such a report. Returns true if the next query should be sent immediately.
     pub fn take_report(&mut self, from: u64, number: u64, end: LogEnd) -> bool {
         if number != self.question.number {
             return false;

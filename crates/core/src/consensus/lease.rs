@@ -5,7 +5,7 @@
 //! message without disk I/O, and replies with the fake index and its own term. If a majority replies with the leader's term, the
 //! node was still the leader when the round began.
 //!
-//! Voters that run libdqlitepy 0.3 also promise not to vote for a while (see `promise`). Promises from a majority give the leader
+//! Voters that run this library also promise not to vote for a while (see `promise`). Promises from a majority give the leader
 //! a *lease*: a period in which it answers reads without asking the voters.
 
 use super::cluster::{Cluster, record, record_mut};
@@ -13,8 +13,7 @@ use super::messages::{Message, NUMBER_BITS as ROUND_BITS, NUMBER_MASK as ROUND_M
 use super::timing::{LEASE_MS, RENEWED_MS, RoundTrips, UNSEEN_MS};
 
 /// The lowest fake log index. The leader puts a fake index into an AppendEntries message to request a read lease from a voter.
-/// The low 48 bits of the index hold the term and the number of the request round. This constant cannot be higher, because some
-/// builds of libdqlitepy 0.2 refuse indexes above 10^15.
+/// The low 48 bits of the index hold the term and the number of the request round. Every release has to use the same constant.
 const FIRST_REQUEST: u64 = 1 << 49;
 const TERM_MASK: u64 = (1 << 14) - 1;
 
@@ -197,8 +196,8 @@ impl Lease {
     }
 
     /// Records a voter's reply to a lease request, with which the leader checks that it still leads. Ignores replies to requests
-    /// of other terms. `promised` is true if the voter has also promised not to vote for a while. go-dqlite and some builds of
-    /// libdqlitepy 0.2 never make that promise.
+    /// of other terms. `promised` is true if the voter has also promised not to vote for a while. go-dqlite never makes
+    /// that promise.
     pub fn take_answer(&mut self, from: u64, rejected_index: u64, promised: bool) {
         if rejected_index == request_index(self.term, rejected_index) {
             self.take_promise(from, rejected_index, if promised { LEASE_MS } else { 0 });

@@ -56,7 +56,7 @@ impl Outbox {
         cluster.align(&mut self.0);
     }
 
-    /// A voter of 0.3 would close the connection after such a message.
+    /// A voter of go-dqlite would close the connection after such a message.
     pub fn note_support(&mut self, id: u64, understands: bool) {
         if let Some(voter) = record_mut(&mut self.0, id) {
             voter.understands = understands;

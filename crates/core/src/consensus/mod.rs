@@ -122,24 +122,15 @@ impl Rules {
     /// Handles a received AppendEntries message. If the sender may derive a read lease from the reply, blocks this node from
     /// voting until that lease has expired. Call it before Raft replies, and only for messages of the current term or a later
     /// one.
-    pub fn receive_append(&mut self, from: u64, term: u64, previous_index: u64, has_entries: bool, now: u64) {
-        if has_entries {
-            let follows = (from, term) == (self.cluster.standing.leader, self.cluster.standing.term);
-            let patience = if follows { self.silence.agreed_patience() } else { 0 };
-            self.promise.note_earlier_release(&self.cluster, term, patience, now);
-        } else if is_lease_request(previous_index) {
-            self.promise.note_lease_request(term, now);
+    pub fn receive_append(&mut self, from: u64, previous_index: u64, has_entries: bool, now: u64) {
+        if !has_entries && is_lease_request(previous_index) {
+            self.promise.extend(now + timing::covering(timing::LEASE_MS));
             self.silence.expect_beats_of(from);
         }
     }
 
     pub fn answer_beat(&mut self, from: u64, beat: Beat, now: u64) -> Beat {
-        let answer = self.silence.answer(&self.cluster, from, beat, now);
-        if answer.term != 0 {
-            self.promise
-                .note_earlier_release(&self.cluster, answer.term, answer.patience, now);
-        }
-        answer
+        self.silence.answer(&self.cluster, from, beat, now)
     }
 
     /// Takes a follower's request for a read lease. `matched` is the last index that the follower has acknowledged.

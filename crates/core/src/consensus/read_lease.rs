@@ -15,7 +15,7 @@ const MOST_OPEN: u64 = 4;
 const PATIENCE_MS: u64 = 300;
 /// The same for committed entries that have not even arrived.
 const ARRIVAL_MS: u64 = 50;
-/// The pause between requests to a leader that does not answer them, such as one of 0.3.
+/// The pause between requests to a leader that does not answer them, such as one of go-dqlite.
 const RETRY_MS: u64 = 250;
 const SHORTEST_REFRESH_MS: u64 = 10;
 

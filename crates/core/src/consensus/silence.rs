@@ -32,8 +32,6 @@ pub struct Silence {
     /// (see `patience_before_beats`).
     beating_leader: u64,
     refuses_beats: bool,
-    /// The deadline of a leadership transfer to this node.
-    takes_over_until: u64,
 }
 
 /// Returns how long the leader must be silent before a member may vote for another candidate. It is a little shorter than the
@@ -78,21 +76,10 @@ impl Silence {
         self.patience = 0;
     }
 
-    pub(super) fn agreed_patience(&self) -> u64 {
-        self.patience
-    }
-
-    /// Ignores heartbeats for one election timeout, because leadership is being transferred to this node. An old leader that runs
-    /// libdqlitepy 0.2 takes an acknowledged heartbeat as a promise not to vote. Such a promise would keep this node from voting
-    /// for itself.
-    pub fn take_over(&mut self, cluster: &Cluster, now: u64) {
-        self.takes_over_until = now + cluster.standing.election_timeout;
-    }
-
     pub(super) fn answer(&mut self, cluster: &Cluster, from: u64, beat: Beat, now: u64) -> Beat {
         let of_leader = cluster.follows() && (from, beat.term) == (cluster.standing.leader, cluster.standing.term);
         // An older beat may arrive later, on a connection that was replaced.
-        if !of_leader || beat.sent_at <= self.beat_sent_at || self.refuses_beats || now < self.takes_over_until {
+        if !of_leader || beat.sent_at <= self.beat_sent_at || self.refuses_beats {
             return Beat {
                 sent_at: beat.sent_at,
                 ..Beat::default()

@@ -87,14 +87,6 @@ fn a_leader_has_no_lease_before_its_first_commit_or_without_its_vote() {
 }
 
 #[test]
-fn earlier_releases_accept_the_index_of_every_request() {
-    let mut leader = Rules::default();
-    observe(&mut leader, 1, u64::MAX, 0, &[1, 2]);
-    let request = begin_round(&mut leader);
-    assert!(is_lease_request(request) && request < 1_000_000_000_000_000);
-}
-
-#[test]
 fn requests_to_a_voter_that_does_not_answer_are_limited() {
     let mut leader = node(1, &[1, 2, 3]);
     assert!((0..1000).filter_map(|_| leader.lease.request_for(2)).count() < 100);
@@ -103,13 +95,12 @@ fn requests_to_a_voter_that_does_not_answer_are_limited() {
 }
 
 #[test]
-fn a_voter_keeps_the_long_promise_until_a_leader_asks_for_the_short_one() {
+fn only_a_lease_request_makes_a_voter_wait() {
     let mut voter = node(2, &[1, 2, 3]);
-    voter.receive_append(1, TERM, 7, true, START);
-    assert_eq!(voter.wait_before_vote(START), 1800);
-    voter.receive_append(1, TERM, begin_round(&mut node(1, &[1, 2, 3])), false, START);
-    voter.receive_append(1, TERM, 8, true, START);
+    voter.receive_append(1, 7, true, START);
     voter.answer_beat(1, beat(1, 857), START);
+    assert_eq!(voter.promise.time_left(START), 0);
+    voter.receive_append(1, begin_round(&mut node(1, &[1, 2, 3])), false, START);
     assert_eq!(voter.wait_before_vote(START), 125);
 }
 
@@ -124,23 +115,13 @@ fn a_restarted_voter_waits_briefly_once_a_later_leader_has_greeted_it() {
             ..Greeting::default()
         };
         voter.starts.take(1, greeting);
-        voter.receive_append(1, term, begin_round(&mut node(1, &[1, 2, 3])), false, START);
+        voter.receive_append(1, begin_round(&mut node(1, &[1, 2, 3])), false, START);
         observe(&mut voter, 2, term, 0, &[1, 2, 3]);
         assert_eq!(voter.wait_before_vote(START), wait);
         voter.promise.distrust_stored_term();
         observe(&mut voter, 2, term, 0, &[1, 2, 3]);
         assert_eq!(voter.wait_before_vote(START), 750);
     }
-}
-
-#[test]
-fn beats_of_an_earlier_release_decide_how_long_the_promise_is() {
-    let mut voter = node(2, &[1, 2, 3]);
-    voter.answer_beat(1, beat(1, 857), START);
-    voter.receive_append(1, TERM, 7, true, START);
-    assert_eq!(voter.wait_before_vote(START), 749);
-    voter.answer_beat(1, beat(2, 0), START);
-    assert_eq!(voter.wait_before_vote(START), 1800);
 }
 
 #[test]
@@ -165,7 +146,7 @@ fn beats_replace_raft_messages_for_ten_election_timeouts() {
 fn only_a_leader_of_this_release_is_missed_before_its_first_beat() {
     let mut voter = node(2, &[1, 2, 3]);
     assert!(!voter.silence.has_lost_leader(&voter.cluster, START + 2000));
-    voter.receive_append(1, TERM, begin_round(&mut node(1, &[1, 2, 3])), false, START);
+    voter.receive_append(1, begin_round(&mut node(1, &[1, 2, 3])), false, START);
     assert!(!voter.silence.has_lost_leader(&voter.cluster, START + 1000));
     assert!(voter.silence.has_lost_leader(&voter.cluster, START + 1035));
 }
