@@ -15,14 +15,17 @@ use crate::render::Tree;
 ///
 /// - `running`: true if a process is using the directory.
 /// - `node`: the node's id and address, or null.
+/// - `cluster_id`: the id with which the node would start, or null.
 /// - `members`: the id, address and role of each member, from the newest member list in the log.
 /// - `term` and `voted_for`: the node's Raft term and vote.
 /// - `last_index` and `last_term`: the index and term of the newest log entry.
 /// - `snapshots`: the name, index, term and bytes of each snapshot.
 /// - `segments`: the files of the log, each with the keys name, open, first_index, entries and bytes.
 /// - `bytes`: the total size of all files.
-/// - `problems`: a list of objects with the keys `severe`, `file`, `problem` and `advice`. A problem is severe if the node cannot
-///   start, or can start only by moving damaged files aside.
+/// - `problems`: a list of objects with the keys `severe`, `kind`, `file`, `problem` and `advice`. A problem is severe if the node
+///   cannot start, or can start only by moving damaged files aside. `kind` is "log" (segments, snapshots, pages, the term and the
+///   vote), "manifest", "aside" (entries that a start has set aside), "doubt" (the member may lack acknowledged writes),
+///   "replaced" (another cluster continues in its place), "certificate" or "other". Later releases may add kinds.
 /// - `commands`: POSIX shell commands. The `advice` texts refer to them.
 /// - `storage`: "file" if the directory uses DQLITEPY_STORAGE_FILE, and otherwise "memory". Since 0.3.
 /// - `packed_log`: true if the log is packed, which releases before 0.8 cannot read. Since 0.8.0.
@@ -114,6 +117,8 @@ pub unsafe extern "C" fn dqlitepy_directory_extract(
 /// Reads the addresses of a cluster's members from `path`. The path names either a data directory, or a file in the same format
 /// as a data directory's cluster.yaml.
 ///
+/// To connect to the cluster, prefer dqlitepy_directory_cluster.
+///
 /// @param path NUL-terminated UTF-8 path
 /// @param csv_out receives a string such as "10.0.0.1:9001,10.0.0.2:9001"; NULL on failure. The caller frees it with
 ///   dqlitepy_free. To connect, use dqlitepy_directory_cluster, because another cluster may have taken these addresses
@@ -198,6 +203,7 @@ fn describe(directory: &node::Directory) -> Tree {
     let problems = Tree::list(&directory.problems, |problem| {
         Tree::Object(vec![
             ("severe", Tree::Flag(problem.severe)),
+            ("kind", Tree::text(&format!("{:?}", problem.subject).to_lowercase())),
             ("file", Tree::text(&problem.file)),
             ("problem", Tree::text(&problem.what)),
             ("advice", Tree::text(&problem.advice)),
@@ -206,6 +212,12 @@ fn describe(directory: &node::Directory) -> Tree {
     Tree::Object(vec![
         ("running", Tree::Flag(directory.running)),
         ("node", node),
+        (
+            "cluster_id",
+            directory
+                .cluster_id
+                .map_or(Tree::Null, |id| Tree::text(&id.to_string())),
+        ),
         (
             "storage",
             Tree::text(if directory.is_in_file_mode { "file" } else { "memory" }),

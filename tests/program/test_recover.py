@@ -98,3 +98,20 @@ def test_a_dry_run_refuses_an_address_that_the_recovery_refuses(node: Cluster) -
         for option in "--dry-run", "--yes":
             assert "in use" in fails("recover", node[1].dir, option)
             assert "nonsense" in fails("recover", node[1].dir, option, "--address=nonsense:port")
+
+
+def test_the_cluster_is_known_by_the_copy_of_its_id(tmp_path: Path) -> None:
+    """A recovered directory and its former content list the same node, so only the ids tell the two clusters apart."""
+    with servers(tmp_path, 1) as cluster:
+        node, old = cluster[1], status(cluster)["cluster_id"]
+        assert node.stop() == 0
+        former = Path(json.loads(ok("recover", node.dir, "--yes", "--json"))["copy"])
+        shutil.copytree(former, stale := tmp_path / "stale")
+        (stale / "cluster-id").write_text("0" * 32 + "\n")
+        assert f"and {old}." in fails("recover", node.dir, stale, "--dry-run")
+        report = json.loads(run("doctor", "--json", stale).stdout)
+        assert (report["cluster_id"], [it["kind"] for it in report["problems"]]) == (old, ["other"])
+        assert "damaged part of the log" not in run("doctor", stale).stdout
+        (stale / "cluster-id").write_bytes((former / "cluster-id").read_bytes())
+        (stale / "manifest").unlink()
+        assert [it["kind"] for it in json.loads(run("doctor", "--json", stale).stdout)["problems"]] == ["manifest"]

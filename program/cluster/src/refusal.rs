@@ -5,8 +5,6 @@ use std::path::Path;
 use dqlitepy_connect::Marker;
 use dqlitepy_folder::{data_directory, utf8};
 
-const RECORD: &str = "replaced";
-
 /// Returns the cause and the remedy, if the CLUSTER argument names such a directory or its marker.
 pub(super) fn of(cluster: &str) -> Option<String> {
     let named = match Marker::read(cluster) {
@@ -14,9 +12,12 @@ pub(super) fn of(cluster: &str) -> Option<String> {
         None => cluster.to_owned(),
     };
     // The inspection reads the whole log.
-    let dir = Some(data_directory(Path::new(&named))).filter(|it| it.join(RECORD).exists())?;
+    let dir = Some(data_directory(Path::new(&named))).filter(|it| it.join("replaced").exists())?;
     let report = dqlitepy::inspect_directory(utf8(&dir).ok()?).ok()?;
-    let found = report["problems"].as_array()?.iter().find(|it| it["file"] == RECORD)?;
+    let found = report["problems"]
+        .as_array()?
+        .iter()
+        .find(|it| it["kind"] == "replaced")?;
     Some(format!(
         "{}. What to do: {}",
         found["problem"].as_str()?,

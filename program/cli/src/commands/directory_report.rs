@@ -9,6 +9,7 @@ use serde_json::Value;
 pub(super) struct Directory {
     pub(super) running: bool,
     pub(super) node: Option<Identity>,
+    pub(super) cluster_id: Option<String>,
     pub(super) storage: String,
     pub(super) packed_log: bool,
     pub(super) members: Vec<Member>,
@@ -61,6 +62,8 @@ pub(super) struct Segment {
 #[derive(Deserialize, Serialize)]
 pub(super) struct Problem {
     pub(super) severe: bool,
+    /// One of the library's kinds, or "disk" for a lack of space.
+    pub(super) kind: String,
     pub(super) file: String,
     #[serde(rename = "problem")]
     pub(super) what: String,
@@ -85,6 +88,6 @@ impl Directory {
     pub(super) fn is_damaged(&self) -> bool {
         self.problems
             .iter()
-            .any(|problem| problem.severe && !problem.file.is_empty())
+            .any(|problem| problem.severe && problem.kind != "disk")
     }
 }

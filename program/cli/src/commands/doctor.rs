@@ -16,9 +16,6 @@ use super::directory_report::{Directory, Problem};
 /// Room that a node needs beside its next snapshot: three segments that are written ahead, and one that grows.
 const SEGMENTS: u64 = 32 << 20;
 
-/// The file in which a node with intact data records that another cluster continues in its place.
-const REFUSAL: &str = "replaced";
-
 const TLS_FILES: [&str; 5] = ["cluster.crt", "cluster.key", "clients.crt", "admins.crt", "readers.crt"];
 
 /// Examines the directories. The exit code is 1 if something is damaged in one of them.
@@ -54,6 +51,7 @@ fn examine(directory: &str) -> Result<Directory> {
         let reserve = fs::metadata(format!("{directory}/reserve")).map_or(0, |file| file.len());
         found.problems.push(Problem {
             severe: free + reserve < SEGMENTS,
+            kind: "disk".to_owned(),
             file: String::new(),
             what: format!("only {} are free on this disk", report::size(free)),
             advice: format!(
@@ -84,6 +82,7 @@ fn unwritable(directory: &str, is_running: bool) -> Option<Problem> {
     .err()?;
     (!OTHERS.contains(&error)).then(|| Problem {
         severe: is_running,
+        kind: "other".to_owned(),
         file: "./".to_owned(),
         what: format!("takes no new file, so the node cannot write or start: {error}"),
         advice: "Check the disk, its mount options and the kernel's log".to_owned(),
@@ -103,6 +102,7 @@ fn locked_out(directory: &Path) -> Vec<Problem> {
     denied
         .map(|(name, _)| Problem {
             severe: true,
+            kind: "other".to_owned(),
             file: name.to_owned(),
             what: format!(
                 "is closed to the node's user, {}, so its next start would fail",
@@ -136,8 +136,7 @@ fn describe(found: &Directory) -> String {
 
     let packed = if found.packed_log { ", packed log" } else { "" };
     line("storage", format!("{} mode{packed}", found.storage));
-    let is_data = |name: &str| !matches!(name, "" | "./" | "manifest" | REFUSAL) && !TLS_FILES.contains(&name);
-    let caveat = if found.problems.iter().any(|it| it.severe && is_data(&it.file)) {
+    let caveat = if found.problems.iter().any(|it| it.severe && it.kind == "log") {
         "; entries after a damaged part of the log are unusable"
     } else {
         ""
@@ -175,9 +174,9 @@ fn describe(found: &Directory) -> String {
     for (n, problem) in found.problems.iter().enumerate() {
         let kind = if problem.severe { "Damage" } else { "Note" };
         let blank = if problem.file.is_empty() { "" } else { " " };
-        lines.push(match problem.file.as_str() {
-            REFUSAL => format!("  Refusal: {}.", problem.what),
-            file => format!("  {kind}: {file}{blank}{}.", problem.what),
+        lines.push(match problem.kind.as_str() {
+            "replaced" => format!("  Refusal: {}.", problem.what),
+            _ => format!("  {kind}: {}{blank}{}.", problem.file, problem.what),
         });
         let is_repeated = found
             .problems

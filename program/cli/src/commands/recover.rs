@@ -1,5 +1,5 @@
 //! Implements `dqlitepy recover`, which continues a cluster from its newest remaining directory after it has lost its majority for
-//! good, or moves a member to a new address.
+//! good.
 
 mod obstacles;
 mod stored;
@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 use self::stored::Stored;
 use super::directory_copy::{copy, destination, move_away, restore_certificates};
 use super::directory_report::{Directory, Identity};
-use super::relocate::Update;
+use super::relocate::{Update, leader_of_others, move_instead_of_recovery};
 use crate::config::Place;
 
 #[derive(Args, Debug)]
@@ -83,9 +83,9 @@ fn recover_or_move(options: &Recover) -> Result<i32> {
         .collect::<Result<Vec<_>>>()?;
     check(&found)?;
     if let (Some(address), [only]) = (&options.address, found.as_slice())
-        && let Some(leader) = obstacles::leader_of_others(only)?
+        && let Some(leader) = leader_of_others(only)?
     {
-        return move_to(address, &only.path, &leader, options);
+        return move_instead_of_recovery(only, address, &leader, &options.confirm, options.dry_run, options.json);
     }
     check_majority(&found)?;
     let plan = plan(options, found)?;
@@ -117,31 +117,6 @@ fn recover_or_move(options: &Recover) -> Result<i32> {
              `dqlitepy status`.\n",
         )?;
         report::text(&plan.stored.next_step())?;
-    }
-    Ok(0)
-}
-
-fn move_to(address: &str, directory: &str, leader: &str, options: &Recover) -> Result<i32> {
-    let Identity { id, address: before } = inspect(directory)?.node.unwrap_or_default();
-    let explanation = format!(
-        "Node {id} moves from {before} to {address}. Its cluster, which {leader} leads, replaces the address; no data is lost."
-    );
-    let done = !options.dry_run;
-    if done {
-        confirm(&explanation, options.confirm.yes)?;
-        let node = Node::new(id, address, directory, &[])?;
-        node.set_shared(false)?;
-        node.change_address()?;
-        node.stop()?;
-    }
-    if options.json {
-        report::json(&json!({ "done": done, "directory": directory, "id": id, "before": before, "address": address }))?;
-    } else if done {
-        report::text(&format!(
-            "Node {id} is a member at {address} now. Start it there, with the same directory.\n"
-        ))?;
-    } else {
-        report::text(&format!("{explanation}\nNothing was changed (--dry-run).\n"))?;
     }
     Ok(0)
 }
@@ -185,15 +160,10 @@ fn check(found: &[Directory]) -> Result<()> {
     Ok(())
 }
 
-fn cluster_id(directory: &Directory) -> Option<String> {
-    let file = fs::read_to_string(Path::new(&directory.path).join("cluster-id")).ok()?;
-    file.lines().next().filter(|id| id.len() == 32).map(str::to_owned)
-}
-
 /// Refuses directories with different cluster ids. A recovered cluster and its predecessor have the same members, and the
 /// predecessor may have the longer log.
 fn check_cluster_ids(found: &[Directory]) -> Result<()> {
-    let mut known = found.iter().filter_map(|it| Some((&it.path, cluster_id(it)?)));
+    let mut known = found.iter().filter_map(|it| Some((&it.path, it.cluster_id.as_ref()?)));
     let Some((first, id)) = known.next() else {
         return Ok(());
     };
@@ -237,16 +207,7 @@ fn check_majority(found: &[Directory]) -> Result<()> {
 }
 
 fn is_in_doubt(directory: &Directory) -> bool {
-    directory.problems.iter().any(|problem| problem.file == "in-doubt")
-}
-
-/// Returns the names of the segments and snapshots that a start has set aside, and of the unreadable writes that it has kept.
-fn files_set_aside(directory: &Directory) -> Vec<&str> {
-    let names = directory.problems.iter().map(|problem| problem.file.as_str());
-    names
-        .filter(|name| name.starts_with("corrupt-") || name.starts_with("unreadable-"))
-        .filter(|name| name.ends_with(|last: char| last.is_ascii_digit()) && !name.contains("metadata"))
-        .collect()
+    directory.problems.iter().any(|problem| problem.kind == "doubt")
 }
 
 /// Returns the position that decides which directory has the newest log.
@@ -274,7 +235,7 @@ fn plan(options: &Recover, mut found: Vec<Directory>) -> Result<Plan> {
     let copy = |directory: &PathBuf| destination(directory, time.unwrap_or(now), *directory != path);
     let Identity { id, address: before } = base.node.clone().unwrap_or_default();
     Ok(Plan {
-        stored: Stored::compare(options.backup.as_deref(), cluster_id(&base).as_deref(), &base)?,
+        stored: Stored::compare(options.backup.as_deref(), &base)?,
         copies: std::iter::once(&path).chain(&others).map(copy).collect(),
         id,
         address: options.address.clone().unwrap_or_else(|| before.clone()),
@@ -324,7 +285,8 @@ impl Plan {
                 "{} is in doubt: it may lack acknowledged writes that another member has.",
                 self.base.display()
             ));
-            let files = files_set_aside(&self.found);
+            let aside = self.found.problems.iter().filter(|it| it.kind == "aside");
+            let files = Vec::from_iter(aside.map(|it| it.file.as_str()));
             if !files.is_empty() {
                 lines.push(format!(
                     "Damaged parts of its log were set aside in {}. The recovery loses every entry after entry {} for good.",
@@ -350,6 +312,7 @@ impl Plan {
             .ok_or_else(|| Failure::new("the directory's name is not UTF-8"))?;
         let node = Node::new(self.id, &self.address, name, &[])?;
         node.set_shared(false)?;
+        node.set_option("require_tls", "maintenance")?;
         if self.address == self.before
             && let Some(loopback) = loopback_instead_of(&self.address)
         {

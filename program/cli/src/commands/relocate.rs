@@ -1,4 +1,4 @@
-//! Implements `dqlitepy move`, which changes a member's address and never recovers a cluster.
+//! Changes a member's address, for `dqlitepy move` and `recover --address`. Never recovers a cluster.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -11,11 +11,15 @@ use dqlitepy::{Node, inspect_directory};
 use dqlitepy_base::failure::{Failure, Result, file_failed};
 use dqlitepy_base::report;
 use dqlitepy_base::terminal::confirm;
-use dqlitepy_connect::{Confirm, tls_files};
+use dqlitepy_connect::{self as connect, Confirm, Connect, tls_files};
 use dqlitepy_folder::{data_directory, utf8};
+use serde_json::json;
 
 use super::directory_report::{Directory, Identity};
 use crate::config::Place;
+
+/// How long the other members may take to say who leads. An election takes up to 6 s.
+const LEADER_MS: u32 = 10_000;
 
 #[derive(Args, Debug)]
 pub(crate) struct Move {
@@ -64,6 +68,48 @@ pub(crate) fn relocate(options: &Move, config: Option<&Place>) -> Result<i32> {
         "Node {id} is a member at {address} now. Start it there, with the same directory."
     ))
     .map(|()| 0)
+}
+
+/// Returns the leader of the other members, if they have one. The cluster then needs no recovery.
+pub(super) fn leader_of_others(found: &Directory) -> Result<Option<String>> {
+    let others = found.members.iter().filter(|member| Some(member.id) != found.id());
+    let addresses: Vec<&str> = others.map(|member| member.address.as_str()).collect();
+    if addresses.is_empty() {
+        return Ok(None);
+    }
+    let others = connect::list::with_addresses(&connect::prepare(&found.path, &Connect::default())?, &addresses);
+    Ok(connect::client(&others, LEADER_MS)?.leader().ok())
+}
+
+/// Moves a member whose cluster still has a leader.
+pub(super) fn move_instead_of_recovery(
+    found: &Directory,
+    address: &str,
+    leader: &str,
+    question: &Confirm,
+    dry_run: bool,
+    as_json: bool,
+) -> Result<i32> {
+    let directory = &found.path;
+    let Identity { id, address: before } = found.node.clone().unwrap_or_default();
+    let explanation = format!(
+        "Node {id} moves from {before} to {address}. Its cluster, which {leader} leads, replaces the address; no data is lost."
+    );
+    let done = !dry_run;
+    if done {
+        confirm(&explanation, question.yes)?;
+        run_node(directory, id, address, None)?;
+    }
+    if as_json {
+        report::json(&json!({ "done": done, "directory": directory, "id": id, "before": before, "address": address }))?;
+    } else if done {
+        report::text(&format!(
+            "Node {id} is a member at {address} now. Start it there, with the same directory.\n"
+        ))?;
+    } else {
+        report::text(&format!("{explanation}\nNothing was changed (--dry-run).\n"))?;
+    }
+    Ok(0)
 }
 
 /// The configuration file with a member's new address.
@@ -128,10 +174,15 @@ fn change_address(path: &Path, id: u64, address: &str, bind: Option<&str>) -> Re
         let status = command.uid(owner.uid()).gid(owner.gid()).stdout(Stdio::null()).status();
         return Ok(status.map_err(file_failed(path))?.code().unwrap_or(1));
     }
-    let node = Node::new(id, address, utf8(path)?, &[])?;
+    run_node(utf8(path)?, id, address, bind).map(|()| 0)
+}
+
+fn run_node(directory: &str, id: u64, address: &str, bind: Option<&str>) -> Result<()> {
+    let node = Node::new(id, address, directory, &[])?;
     node.set_shared(false)?;
+    node.set_option("require_tls", "maintenance")?;
     bind.map(|bind| node.set_bind_address(bind)).transpose()?;
     node.change_address()?;
     node.stop()?;
-    Ok(0)
+    Ok(())
 }

@@ -14,6 +14,7 @@ mod unreadable;
 use std::io::ErrorKind;
 use std::path::Path;
 
+use crate::client::ClusterId;
 use crate::engine::store::files::is_in_file_mode;
 use crate::error::{Error, Result};
 use crate::node::directory::cluster_identity;
@@ -25,7 +26,7 @@ use crate::raft_log::mark::MARK;
 pub(crate) use crate::raft_log::survey::Problem;
 use crate::raft_log::survey::log::{self, Log};
 use crate::raft_log::survey::snapshots::{Snapshot, State};
-use crate::raft_log::survey::{self, votes};
+use crate::raft_log::survey::{self, Subject, votes};
 pub(crate) use extract::{Extraction, extract};
 pub(crate) use pages::verify;
 use problems::Findings;
@@ -48,6 +49,7 @@ pub(crate) struct Directory {
     pub(crate) has_packed_log: bool,
     /// The node's id, address and role in info.yaml.
     pub(crate) node: Option<Entry>,
+    pub(crate) cluster_id: Option<ClusterId>,
     /// The newest member list: from the log, else from the snapshot, else from cluster.yaml.
     pub(crate) members: Vec<Entry>,
     /// The current raft term in the node's metadata files.
@@ -200,6 +202,7 @@ fn read(dir: &Path, running: bool, reading: Reading) -> Result<Option<Directory>
     }
     let mut directory = Directory {
         running,
+        cluster_id: cluster_identity::ClusterIdentity::load(dir).id(),
         is_in_file_mode: is_in_file_mode(dir),
         ..Directory::default()
     };
@@ -252,19 +255,19 @@ fn read(dir: &Path, running: bool, reading: Reading) -> Result<Option<Directory>
             directory.commands.clear();
             directory.problems.retain(|it| !it.severe);
         }
-        directory.problems.push(problem);
+        directory.problems.push(problem.about(Subject::Aside));
     }
     directory
         .problems
         .extend(cluster_identity::replacement(dir).map(|(reason, advice)| Problem {
             advice,
-            ..Problem::damage(files::REPLACED, &reason)
+            ..Problem::damage(files::REPLACED, &reason).about(Subject::Replaced)
         }));
     let own_id = directory.node.as_ref().map_or(0, |me| me.id);
     let in_doubt = doubt::describe(dir, own_id, &directory.members).map(|what| Problem {
         severe: false,
         advice: doubt::ADVICE.to_owned(),
-        ..Problem::damage(doubt::MARK, &what)
+        ..Problem::damage(doubt::MARK, &what).about(Subject::Doubt)
     });
     directory.problems.extend(in_doubt);
     if directory.has_packed_log && !is_marked {

@@ -12,9 +12,9 @@ use crate::net::Address;
 use crate::node::directory::files::{self, Entry};
 use crate::node::directory::{doubt, tls_settings};
 use crate::raft_log::manifest::{MANIFEST, Manifest, VOTE_FILES};
-use crate::raft_log::survey::damage;
 use crate::raft_log::survey::log::Segment;
 use crate::raft_log::survey::snapshots::Snapshot;
+use crate::raft_log::survey::{Subject, damage};
 
 /// Intermediate results of inspecting a data directory. They are needed to list its problems, but are not part of the final
 /// report (`Directory`).
@@ -98,7 +98,8 @@ pub(super) fn find(dir: &Path, directory: &mut Directory, mut findings: Findings
         }
         problems.append(&mut found);
     };
-    let differs = |name: &&str| Problem::damage(name, &format!("is missing or differs from {name}.copy"));
+    let differs =
+        |name: &&str| Problem::damage(name, &format!("is missing or differs from {name}.copy")).about(Subject::Other);
     add(own_files.iter().map(differs).collect(), &mut || {
         repair.own_files(&own_files)
     });
@@ -115,7 +116,7 @@ pub(super) fn find(dir: &Path, directory: &mut Directory, mut findings: Findings
     problems.extend(certificates(dir));
     if findings.manifest.has_unreadable_lines() && !directory.running {
         let what = "has lines that cannot be read; the next start writes them again";
-        problems.push(Problem::note(MANIFEST, what, ""));
+        problems.push(Problem::note(MANIFEST, what, "").about(Subject::Manifest));
     }
     problems.extend(notes(dir, findings.names, directory.node.as_ref(), members));
     (directory.problems, directory.commands) = (problems, repair.into_commands());
@@ -168,7 +169,7 @@ fn info_damage(dir: &Path, directory: &Directory, members: &[Entry], error: Opti
         _ => return None,
     };
     let what = format!("{what}; it says which node the directory belongs to");
-    Some(Problem::damage("info.yaml", &what))
+    Some(Problem::damage("info.yaml", &what).about(Subject::Other))
 }
 
 /// Returns a problem if the node has neither a log nor a member list. Such a node cannot start, because it cannot tell whether it
@@ -177,7 +178,7 @@ fn lost_log(dir: &Path, directory: &Directory, noted: &[Entry]) -> Option<Proble
     let is_lost = noted.is_empty()
         && directory.node.is_some()
         && matches!((files::has_raft_log(dir), files::load_join(dir)), (Ok(false), Ok(None)));
-    is_lost.then(|| Problem::damage("cluster.yaml", "is missing or damaged, and there is no log"))
+    is_lost.then(|| Problem::damage("cluster.yaml", "is missing or damaged, and there is no log").about(Subject::Other))
 }
 
 fn certificates(dir: &Path) -> Option<Problem> {
@@ -187,13 +188,18 @@ fn certificates(dir: &Path) -> Option<Problem> {
             "Copy the node's files from the folder that dqlitepy certs wrote into the directory again, with install -m \
                  600 -o USER for the node's user. If they have expired, run dqlitepy certs again first"
                 .to_owned(),
-        ..Problem::damage(file, &format!("cannot be used for TLS: {}", error.message()))
+        ..Problem::damage(file, &format!("cannot be used for TLS: {}", error.message())).about(Subject::Certificate)
     })
 }
 
 fn notes(dir: &Path, names: &[String], me: Option<&Entry>, members: &[Entry]) -> Vec<Problem> {
     let mut found = Vec::new();
-    let mut note = |file: &str, what: String, advice: &str| found.push(Problem::note(file, &what, advice));
+    let mut note = |file: &str, what: String, advice: &str| {
+        // Only the names of segments, snapshots and term files end in a digit.
+        let has_entries = file.ends_with(|last: char| last.is_ascii_digit()) && !file.contains("metadata");
+        let subject = if has_entries { Subject::Aside } else { Subject::Other };
+        found.push(Problem::note(file, &what, advice).about(subject));
+    };
     for name in names.iter().filter(|name| name.starts_with("corrupt-")) {
         let advice = "Check that the databases are complete, then remove the files whose names begin with corrupt-";
         note(name, "was set aside because of damage".to_owned(), advice);

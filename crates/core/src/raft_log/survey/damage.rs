@@ -1,8 +1,8 @@
 //! Finds the snapshots and log segments with which a node must not start.
 
-use super::Problem;
 use super::log::Segment;
 use super::snapshots::{Snapshot, State};
+use super::{Problem, Subject};
 use crate::raft_log::manifest::{MANIFEST, Manifest};
 use crate::raft_log::names::{self, PAGES};
 
@@ -37,7 +37,7 @@ pub fn data(snapshots: &[Snapshot], segments: &[&Segment], manifest: &Manifest) 
         let what = "ends in an unreadable write, which a crash has probably interrupted; the next start drops it";
         problems.push(Problem::note(&last.name, what, ""));
     }
-    problems.extend(of_manifest(manifest));
+    problems.extend(of_manifest(manifest).map(|it| it.about(Subject::Manifest)));
     problems
 }
 

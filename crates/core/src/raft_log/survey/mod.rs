@@ -16,9 +16,22 @@ pub struct Member {
     pub role: u64,
 }
 
+/// What a problem concerns. `dqlitepy_directory_inspect` reports these names in lower case, and explains them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Subject {
+    Log,
+    Manifest,
+    Aside,
+    Doubt,
+    Replaced,
+    Certificate,
+    Other,
+}
+
 /// A finding about one file, to be shown to the operator: either damage or a harmless note.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
+    pub subject: Subject,
     /// Whether the node cannot start until the problem is repaired.
     pub severe: bool,
     /// One of a snapshot's two files is missing or empty, which is normal while a node writes or removes them.
@@ -31,6 +44,7 @@ pub struct Problem {
 impl Problem {
     pub fn damage(file: &str, what: &str) -> Self {
         Self {
+            subject: Subject::Log,
             severe: true,
             is_partial_snapshot: false,
             file: file.to_owned(),
@@ -45,6 +59,10 @@ impl Problem {
             advice: advice.to_owned(),
             ..Self::damage(file, what)
         }
+    }
+
+    pub fn about(self, subject: Subject) -> Self {
+        Self { subject, ..self }
     }
 
     /// Downgrades the problem to a harmless note if `is_needed` is false, that is, if the node can start without the file.

@@ -22,15 +22,19 @@ pub(super) enum Stored {
 }
 
 impl Stored {
-    pub(super) fn compare(name: Option<&str>, cluster: Option<&str>, base: &Directory) -> Result<Self> {
+    pub(super) fn compare(name: Option<&str>, base: &Directory) -> Result<Self> {
         let Some(name) = name else {
             return Ok(Self::Unknown);
         };
-        let cluster = cluster.and_then(|id| ClusterId::parse(id).ok()).ok_or_else(|| {
-            Failure::new(
-                "--backup needs a cluster with an id. What to do: look at the store with `dqlitepy backup --list`",
-            )
-        })?;
+        let cluster = base
+            .cluster_id
+            .as_deref()
+            .and_then(|id| ClusterId::parse(id).ok())
+            .ok_or_else(|| {
+                Failure::new(
+                    "--backup needs a cluster with an id. What to do: look at the store with `dqlitepy backup --list`",
+                )
+            })?;
         let store = store::open(name, false)?;
         let newest = digest::of_store(
             &*store,
