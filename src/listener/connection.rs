@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use socket2::Socket;
 
-use crate::net::key::IS_PRIVATE;
 use crate::sys::{Interest, Ready};
 use crate::tls::{FIRST_BYTE, Fault, NEEDS_TLS, Reason, Tls};
 use crate::wire::{self, Refused};
@@ -156,6 +155,12 @@ impl Connection {
             if let (Some(key), Some(private)) = (greeting.take_key(), &cx.private) {
                 self.needs_key &= !private.has_key(&key);
             }
+            if let Some(member) = greeting.destination() {
+                if let Some(private) = cx.private.as_ref().filter(|_| !self.needs_key) {
+                    private.relay(self.client.socket(), member);
+                }
+                return Next::Close;
+            }
             let step = greeting.step(cx.limits.first_request);
             // A lost member learns of a recovery without a certificate, because its own may no longer be accepted.
             if step == Step::Request
@@ -172,12 +177,12 @@ impl Connection {
                 return self.refuse(NOT_AUTHORISED, &message, cx);
             }
             if is_valid_request {
-                if self.needs_key && self.client.session().is_none() {
-                    cx.tell_refused("the node is private, and the client is not known to have its user");
-                    let message = format!(
-                        "{IS_PRIVATE}: it serves only its own user, root and the program of `dqlitepy run`. What to do: \
-                         connect as one of these users, or start `run` with --address"
-                    );
+                if let Some(private) = &cx.private
+                    && self.needs_key
+                    && self.client.session().is_none()
+                {
+                    let message = private.refusal();
+                    cx.tell_refused(&message);
                     return self.refuse(NOT_AUTHORISED, &message, cx);
                 }
                 let permitted = match self.client.rights() {

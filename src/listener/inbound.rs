@@ -4,7 +4,7 @@
 //! database name ending in `-wal` or `-journal` for another database's file, which loses acknowledged writes.
 
 use super::permissions;
-use crate::net::key::{self, Key};
+use crate::net::key::{self, Destination, Key};
 use crate::tls::Rights;
 use crate::wire::{self, HEADER_LEN, Header, Refused, Request};
 
@@ -56,6 +56,11 @@ impl Greeting {
         Some(key)
     }
 
+    /// Returns the member to which the client wants a connection, once its address has arrived after the key.
+    pub(super) fn destination(&self) -> Option<&Destination> {
+        self.bytes.strip_prefix(key::RELAY)?.try_into().ok()
+    }
+
     pub(super) fn asks_for_leader(&self) -> bool {
         const LEADER: u8 = 0;
         let head = self.bytes.get(WORD..).and_then(<[u8]>::first_chunk);
@@ -87,6 +92,9 @@ impl Greeting {
         };
         if version == key::WORD && !self.has_sent_key && rest.len() < size_of::<Key>() {
             return missing(WORD + size_of::<Key>());
+        }
+        if version == key::RELAY && self.has_sent_key && rest.len() < size_of::<Destination>() {
+            return missing(WORD + size_of::<Destination>());
         }
         if !matches!(u64::from_le_bytes(*version), wire::VERSION | wire::VERSION_LEGACY) {
             return Step::Stranger;

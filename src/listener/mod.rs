@@ -59,7 +59,7 @@ use crate::sys::{self, EventFd};
 use crate::tls::{SharedSession, Tls};
 
 pub(crate) use hold::Hold;
-pub(crate) use private::Private;
+pub(crate) use private::{Members, Private};
 
 /// Decides whether the node with this id and address may open a raft connection.
 pub(crate) type Admit = Box<dyn Fn(u64, &str) -> bool + Send + Sync>;

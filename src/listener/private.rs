@@ -1,59 +1,65 @@
 //! Decides whom a *private* node serves without a certificate: its own user, root, and clients that send its key.
 
 use std::fs;
-use std::io::ErrorKind;
-use std::path::Path;
 
 use socket2::Socket;
 
-use crate::error::{Error, Result};
-use crate::log;
-use crate::net::key::Key;
-use crate::net::{self, ListenSocket};
+use crate::net::key::{self, Destination, IS_PRIVATE, Key};
+use crate::net::{self, Address, ListenSocket};
 use crate::sys;
 
-/// `dqlitepy run` writes this file into the data directory. It holds for every program that serves the directory.
-const FILE: &str = "private.key";
+/// Returns the other members' addresses.
+pub(crate) type Members = Box<dyn Fn() -> Vec<Address> + Send + Sync>;
 
 pub(crate) struct Private {
-    /// None if the file is damaged. The node is private all the same.
     key: Option<Key>,
-    /// The node's user, unless the kernel reports other users with the same id.
-    user: Option<u32>,
+    /// Root, the node's user and the owner of its directory, who can all read the data anyway.
+    users: Vec<u32>,
+    members: Members,
+    obstacle: Option<&'static str>,
 }
 
 impl Private {
-    /// Returns None if the node serves everybody.
-    pub(crate) fn read(directory: &Path, socket: &ListenSocket) -> Result<Option<Self>> {
-        let Some(content) = Self::read_key(directory)? else {
-            return Ok(None);
-        };
-        if !socket.is_loopback() {
-            log::warn(format_args!(
-                "the node is not private, because it listens on an address for other hosts"
-            ));
-            return Ok(None);
-        }
+    pub(crate) fn new(socket: &ListenSocket, key: Option<Key>, owner: u32, members: Members) -> Self {
         let maps_all_users =
             || fs::read_to_string("/proc/self/uid_map").is_ok_and(|map| map.ends_with(" 4294967295\n"));
-        Ok(Some(Self {
-            key: content.trim_ascii().try_into().ok(),
-            user: Some(sys::user()).filter(|user| *user != sys::NOBODY || maps_all_users()),
-        }))
+        let mut users = vec![0, sys::user(), owner];
+        // The kernel reports every user outside a user namespace with this id.
+        users.retain(|user| *user != sys::NOBODY || maps_all_users());
+        let obstacle = if !users.contains(&sys::user()) {
+            Some(
+                "in this user namespace, all unknown users have the node's user id. What to do: run the node with another id",
+            )
+        } else if !socket.knows_users() {
+            Some(
+                "the kernel does not tell which user owns a TCP connection. What to do: allow netlink sockets, under systemd with \
+                 AF_NETLINK in RestrictAddressFamilies",
+            )
+        } else {
+            None
+        };
+        Self {
+            key,
+            users,
+            members,
+            obstacle,
+        }
     }
 
-    pub(crate) fn read_key(directory: &Path) -> Result<Option<Vec<u8>>> {
-        let path = directory.join(FILE);
-        match fs::read(&path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            read => read
-                .map(Some)
-                .map_err(|error| Error::internal(format!("reading {}: {error}", path.display()))),
-        }
+    /// Returns the reason and the remedies if the node cannot recognize its own user, and so would refuse the other members.
+    pub(crate) fn obstacle(&self) -> Option<String> {
+        self.obstacle.map(|obstacle| format!("{obstacle}. {OTHER_WAYS}"))
+    }
+
+    pub(super) fn refusal(&self) -> String {
+        let reason = self.obstacle().unwrap_or_else(|| {
+            format!("it has no certificate, and serves only its own user and root. What to do: connect as one of them. {OTHER_WAYS}")
+        });
+        format!("{IS_PRIVATE}: {reason}")
     }
 
     pub(super) fn serves_user_of(&self, client: &Socket) -> bool {
-        net::peer_user(client).is_some_and(|user| user == 0 || Some(user) == self.user)
+        net::peer_user(client).is_some_and(|user| self.users.contains(&user))
     }
 
     /// Takes the same time wherever the keys differ.
@@ -61,4 +67,16 @@ impl Private {
         let difference = |own: Key| (own.iter().zip(sent)).fold(0, |bits, (a, b)| std::hint::black_box(bits | (a ^ b)));
         self.key.map(difference) == Some(0)
     }
+
+    /// Passes `client` a connection to another member. The key must not open the nodes of this user's other clusters.
+    pub(super) fn relay(&self, client: &Socket, to: &Destination) {
+        let is_meant = |member: &Address| member.to_string().as_bytes() == to.trim_ascii();
+        if let Some(member) = (self.members)().into_iter().find(is_meant) {
+            // The client notices the end of the connection.
+            let _ = key::relay(client, &member);
+        }
+    }
 }
+
+const OTHER_WAYS: &str =
+    "Or use TLS, or open the node to every user of its host with require_tls=no (as an option: --require-tls no)";

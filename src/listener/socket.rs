@@ -49,6 +49,10 @@ impl End {
         epoll.modify(&self.socket, self.token, interest)
     }
 
+    pub(super) fn socket(&self) -> &Socket {
+        &self.socket
+    }
+
     /// Duplicates the descriptor, for the dqlite engine.
     pub(super) fn copy(&self) -> io::Result<OwnedFd> {
         self.socket.try_clone().map(OwnedFd::from)

@@ -49,8 +49,14 @@ impl Config {
     pub(crate) fn way_without_tls(accepts_plain: Option<bool>) -> &'static str {
         match accepts_plain {
             Some(false) => "remove tls_plain=no instead, which demands a certificate",
-            _ => "set require_tls=no instead",
+            _ => "set require_tls=no instead (as an option: --require-tls no; as a variable: DQLITEPY_REQUIRE_TLS=no)",
         }
+    }
+
+    /// Returns true if the node and its listed members are all on this host's loopback device.
+    pub(crate) fn is_on_loopback(&self) -> bool {
+        let mut all = self.cluster.iter().chain(&self.bind).chain([&self.address]);
+        all.all(|it| !it.on_loopback().is_empty())
     }
 
     pub(crate) fn new(id: u64, address: &str, dir: &str, cluster: Vec<Address>) -> Result<Self> {
@@ -122,10 +128,7 @@ pub(crate) struct Options {
     pub(crate) packed_log: Option<bool>,
     /// Whether a new directory gets file mode if `storage` is None.
     pub(crate) prefers_files: bool,
-    /// Whether the node needs a certificate, and by default refuses connections without TLS.
-    pub(crate) requires_tls: bool,
-    /// Whether the user has chosen to serve other hosts without TLS, so that the start need not warn of it.
-    pub(crate) waives_tls: bool,
+    pub(crate) access: Access,
     pub(crate) pools: Pools,
     /// Whether a node in file mode sets space aside for a full disk.
     pub(crate) keeps_reserve: bool,
@@ -165,8 +168,7 @@ impl Default for Options {
             storage: None,
             packed_log: None,
             prefers_files: false,
-            requires_tls: false,
-            waives_tls: false,
+            access: Access::Shim,
             pools: Pools::default(),
             keeps_reserve: true,
             awaits_members: true,
@@ -179,6 +181,41 @@ impl Default for Options {
             bootstrap: Bootstrap::default(),
             cluster_id: None,
         }
+    }
+}
+
+/// Who may use a node that has no certificate: the setting `require_tls`. `directory::access` applies it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Access {
+    /// Everybody, because dqlitepy documents that for the functions of its Go shim. All other ways in replace this with `Rule`.
+    Shim,
+    /// `auto`: on loopback its user and root. Beyond loopback the node does not start.
+    Rule,
+    /// `maintenance`, for commands that run a node briefly: like `Rule`, but the node always starts. Beyond loopback it is open if it
+    /// has other members.
+    Maintenance,
+    /// `yes`: nobody, because the node does not start.
+    Tls,
+    /// `no`: everybody.
+    Waived,
+}
+
+impl Access {
+    pub(crate) fn parse(word: &str) -> Option<Self> {
+        match word {
+            "auto" => Some(Self::Rule),
+            "maintenance" => Some(Self::Maintenance),
+            _ => dqlitepy_common::setting::switch(word).map(|on| if on { Self::Tls } else { Self::Waived }),
+        }
+    }
+
+    /// Applies DQLITEPY_REQUIRE_TLS, unless a key has said yes or no.
+    pub(crate) fn or_environment(self) -> Result<Self> {
+        Ok(match (self, switch_of_environment("DQLITEPY_REQUIRE_TLS")?) {
+            (Self::Shim | Self::Rule, Some(true)) => Self::Tls,
+            (Self::Shim | Self::Rule | Self::Maintenance, Some(false)) => Self::Waived,
+            _ => self,
+        })
     }
 }
 

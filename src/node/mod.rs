@@ -16,7 +16,7 @@ mod start;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub(crate) use config::{Bootstrap, Config, Goal, switch_of_environment};
+pub(crate) use config::{Access, Bootstrap, Config, Goal, switch_of_environment};
 pub(crate) use directory::claims::STARTS;
 pub(crate) use directory::files::{Entry, load_info};
 pub(crate) use directory::inspect::{Directory, Extraction, addresses, extract, inspect, verify};

@@ -15,7 +15,7 @@ use crate::engine::{Snapshots, Trailing};
 use crate::error::{Error, Result};
 use crate::monitoring::Limits;
 use crate::net::Address;
-use crate::node::config::{Bootstrap, Config};
+use crate::node::config::{Access, Bootstrap, Config};
 use crate::wire::LeaderPriority::{Normal, Preferred};
 use crate::wire::{Profile, SharedSetting};
 use crate::{limits, memory};
@@ -88,8 +88,10 @@ pub(crate) static ALL: &[Setting] = &[
     // where the node listens. Default: `address`
     parsed("bind", |it, to| Address::parse_listen(to.text, "bind address").map(|at| it.bind = Some(at)))
         .value(|it| optional(it.bind.as_ref().filter(|bind| **bind != it.address))).fixed(2, "bind address"),
-    // whether a missing certificate is an error. Default: `no`; in `open`, `yes` beyond loopback
-    switch("require_tls", |it, on| it.options.requires_tls = on).scope(Scope::Clients),
+    // [who may use a node](../operating/security.md#without-a-certificate) that has no certificate: with `no` everybody, and with `yes`
+    // it does not start. Default: `auto`; it starts only on loopback, and serves its own user and root
+    parsed("require_tls", |it, to| to.access().map(|access| it.options.access = access)).scope(Scope::Clients)
+        .value(|it| text(it.options.access == Access::Waived)).reloadable(25, "require_tls"),
     // the [certificate](../operating/security.md#setting-it-up), as a path or as PEM text.
     // Default: none; a node uses `cluster.crt`, `cluster.key` and `clients.crt` if `dir` has them
     argument("tls_cert", "dqlitepy_node_set_tls").scope(Scope::Clients)
@@ -107,7 +109,7 @@ pub(crate) static ALL: &[Setting] = &[
     pool("tls_reader_ca", |it, pool| it.options.pools.readers = Some(pool))
         .value(|it| it.options.pools.readers.clone()), // Reload: no
     // whether a node with TLS [also accepts plain connections](../operating/security.md#moving-a-cluster-to-tls); `no` also demands
-    // a certificate. Default: none; a new directory with a certificate refuses them
+    // a certificate. Default: none; a node with a certificate refuses them
     switch("tls_plain", |it, on| it.accepts_plain = Some(on))
         .value(|it| text((it.tls.is_some() || !it.is_complete) && it.accepts_plain == Some(true))).fixed(4, "tls_plain"),
     // the [storage mode](../operating/storage.md): `memory` or `file`.
@@ -308,6 +310,10 @@ pub(crate) struct Value<'a> {
 impl Value<'_> {
     pub(crate) fn switch(self) -> Result<bool> {
         setting::switch(self.text).ok_or_else(|| self.refusal("yes or no"))
+    }
+
+    pub(crate) fn access(self) -> Result<Access> {
+        Access::parse(self.text).ok_or_else(|| self.refusal("yes or no"))
     }
 
     pub(crate) fn number_if<T: FromStr>(self, is_valid: fn(&T) -> bool, expected: &str) -> Result<T> {

@@ -37,7 +37,6 @@ pub(super) fn start(node: Node, cluster: &Cluster, is_shared: bool) -> Result<Ar
         config.is_shared = is_shared;
         config.options.prefers_files = true;
         config.options.awaits_members = false;
-        config.options.waives_tls = !cluster.requires_tls;
         config.options.keeps_reserve = !cluster.chooses_port();
         Ok(())
     })?;

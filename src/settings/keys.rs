@@ -9,9 +9,10 @@ use dqlitepy_common::setting::switch;
 use crate::client::ClusterId;
 use crate::db::{self, ReadMode};
 use crate::error::{Error, Result};
+use crate::net::key::Credential;
 use crate::net::{self, Address};
 use crate::node::settings::{self, Parser, Scope, Value};
-use crate::node::{Bootstrap, Config};
+use crate::node::{Access, Bootstrap, Config};
 use crate::pages::Fence;
 use crate::{engine, tls};
 
@@ -63,6 +64,7 @@ pub(crate) struct Cluster {
     /// The address of a node that another program runs on this host.
     pub(super) local_node: Option<Address>,
     pub(super) tls: Option<tls::Settings>,
+    /// Whether a process that cannot run a node needs a certificate.
     pub(crate) requires_tls: bool,
     pub(super) id: Option<ClusterId>,
     /// The node's native extensions. Only `open` sets them, because whoever can write a marker must not get to run code.
@@ -193,7 +195,9 @@ impl Settings {
         if matches!((&node, &members[..]), (Some(node), [only]) if *only == node.config.address) {
             members.clear();
         }
-        let requires_tls = value("require_tls").map(Value::switch).transpose()?;
+        let access = value("require_tls")
+            .map_or(Ok(Access::Rule), Value::access)?
+            .or_environment()?;
         let refuses_plain = node.as_ref().is_some_and(|it| it.config.accepts_plain == Some(false));
         let cluster = Cluster {
             adopted: None,
@@ -203,7 +207,7 @@ impl Settings {
                 .map(|it| Address::parse_peer(it, "local_node"))
                 .transpose()?,
             tls: certificates(&get, &beside)?,
-            requires_tls: requires_tls == Some(true) || refuses_plain,
+            requires_tls: access == Access::Tls || refuses_plain,
             id: value("cluster_id").map(|it| it.with(ClusterId::parse)).transpose()?,
             extensions: None,
         };
@@ -217,7 +221,9 @@ impl Settings {
                 "local_node is one of the addresses in cluster, and takes the place of address and dir",
             ));
         }
-        get("private_key").map(net::key::remember).transpose()?;
+        if let Some(text) = get("private_key") {
+            Credential::parse(text, &cluster.members)?.remember();
+        }
         value("alias").map(Value::switch).transpose()?;
         let read_mode = get("read_mode").map(|mode| ReadMode::parse(mode, "read_mode"));
         let timeout_ms =
@@ -234,7 +240,7 @@ impl Settings {
             timeout_ms: timeout_ms.unwrap_or(Ok(0))?,
             doubt: None,
             fences: checked_fences(get("fence").unwrap_or_default())?,
-            waives_tls: requires_tls == Some(false),
+            waives_tls: access == Access::Waived,
         })
     }
 }
@@ -245,8 +251,10 @@ fn merge(path: &Path, marker: &[(String, String)], uri: &[(String, String)]) -> 
     let mut merged = marker.to_vec();
     let shares_cache = uri.iter().any(|(key, value)| key == "cache" && value == "shared");
     let is_setting = |key: &str| Settings::keys().any(|known| known == key);
-    let is_switch =
-        |key: &str| key == "alias" || settings::find(key).is_some_and(|it| matches!(it.parser, Parser::Switch(_)));
+    let is_switch = |key: &str| {
+        matches!(key, "alias" | "require_tls")
+            || settings::find(key).is_some_and(|it| matches!(it.parser, Parser::Switch(_)))
+    };
     for (key, value) in uri.iter().filter(|(key, _)| is_setting(key)) {
         if value.is_empty() || uri.iter().filter(|(other, _)| other == key).count() > 1 {
             return Err(Error::invalid(format!("{key} needs exactly one value in the URI")));
@@ -336,12 +344,16 @@ fn node(get: Get, beside: &dyn Fn(&str) -> PathBuf, members: &[Address]) -> Resu
         members.to_vec(),
     )?);
     config.options.bootstrap = Bootstrap::Unanimous;
+    config.options.access = Access::Rule;
     for (setting, text) in given {
         match setting.parser {
             Parser::Argument(_) => {}
             Parser::Pool(_) => config.set(setting.key, &pem_or_path(text, beside))?,
             Parser::Switch(_) | Parser::Text(_) => config.set(setting.key, text)?,
         }
+    }
+    if config.accepts_plain == Some(false) {
+        config.options.access = Access::Tls;
     }
     let values = settings::ALL.iter().map(|it| (it.value)(&config)).collect();
     Ok(Some(NodeSettings { config, values }))

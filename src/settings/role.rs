@@ -2,7 +2,6 @@
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
-use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -48,14 +47,8 @@ impl Cluster {
         self.config().is_some_and(|it| it.address.port() == 0)
     }
 
-    /// Resolves no names, so `localhost` is the only one that counts.
     pub(crate) fn is_on_loopback(&self) -> bool {
-        let is_loopback = |address: &str| match address.parse::<SocketAddr>() {
-            Ok(numeric) => numeric.ip().is_loopback(),
-            Err(_) => address.to_ascii_lowercase().starts_with("localhost:"),
-        };
-        let bind = self.config().and_then(|it| it.bind.as_ref());
-        self.addresses().chain(bind).all(|it| is_loopback(&it.to_string()))
+        self.config().is_none_or(Config::is_on_loopback) && self.members.iter().all(|it| !it.on_loopback().is_empty())
     }
 
     /// Fails if a new node could neither found a cluster nor join one. Its start would create the directory first.
@@ -152,7 +145,6 @@ fn make_node(settings: &Config, cluster: &Cluster, tls: Option<Arc<Tls>>) -> Res
         tls,
         ..settings.clone()
     };
-    config.options.requires_tls = cluster.requires_tls;
     let is_symbol = |name: &str| name.chars().all(|it| it.is_ascii_alphanumeric() || it == '_');
     for entry in cluster.extensions.iter().flat_map(|list| list.split(':')) {
         let named = entry.rsplit_once('=').filter(|(_, symbol)| is_symbol(symbol));

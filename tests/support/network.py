@@ -128,6 +128,9 @@ class Namespaces:
     the parties on different bridges, silently, as a broken switch would.
     """
 
+    is_trusted = True
+    """Whether nodes may run on these hosts without a certificate."""
+
     def __init__(self, size: int = 0) -> None:
         self.base = f"{PREFIX}-{os.getpid()}-{next(_networks)}"
         self.size = 0
@@ -167,7 +170,8 @@ class Namespaces:
 
     def enter(self, number: int) -> list[str]:
         """What comes before a command that is to run there."""
-        return enter(self.name(number))
+        waiver = ["env", "DQLITEPY_REQUIRE_TLS=no"] if self.is_trusted else []
+        return [*waiver, *enter(self.name(number))]
 
     def host(self, number: int) -> str:
         return f"10.77.0.{number}"

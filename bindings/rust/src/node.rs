@@ -108,6 +108,9 @@ impl Node {
 
     /// Creates a node that does not run yet, so that options can be set before [`launch`](Self::launch). The arguments are
     /// those of [`start_member`](Self::start_member); without `members` the node is a cluster of its own.
+    ///
+    /// Without a certificate the node starts only on loopback, and serves only its user and root. The option `require_tls` with the
+    /// value `no` opens it to everybody.
     pub fn new(id: u64, address: &str, directory: impl AsRef<Path>, members: &[&str]) -> Result<Self> {
         let (address, directory, members) = (c_address(address)?, c_path(directory.as_ref())?, c_members(members)?);
         // SAFETY: the strings live through the call, and `output` passes a writable place.
@@ -118,7 +121,9 @@ impl Node {
                 ffi::dqlitepy_node_create_with_cluster(id, address.as_ptr(), directory.as_ptr(), members.as_ptr(), out)
             }
         })?;
-        Ok(Self { handle })
+        let node = Self { handle };
+        node.set_option("require_tls", "auto")?;
+        Ok(node)
     }
 
     /// Starts the node and waits until it serves. After a timeout, an interrupt or without a leader the start continues in

@@ -5,6 +5,7 @@ use std::{env, thread};
 
 use dqlitepy::{ErrorKind, Tls};
 use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_common::setting::switch;
 
 use super::arguments::Connect;
 use super::authority::{CERTIFICATE, KEY, MEMBER};
@@ -32,7 +33,8 @@ pub(super) fn choose_certificate(options: &Connect, dir: Option<&Path>, addresse
         return Ok(());
     }
     // While a cluster moves to TLS, some members do not speak it yet, and all accept connections without it.
-    if !dir.join("tls-only").exists() && !needs_tls(&list::addresses(addresses).join(","))? {
+    let is_moving = env::var("DQLITEPY_TLS_PLAIN").is_ok_and(|word| switch(word.trim()) == Some(true));
+    if is_moving && !needs_tls(&list::addresses(addresses).join(","))? {
         return Ok(());
     }
     set_tls(&certificate.to_string_lossy(), &key.to_string_lossy(), None).map_err(|failure| {

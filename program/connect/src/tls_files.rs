@@ -66,10 +66,6 @@ pub fn install_secret(secrets: &TlsSecrets, dir: &Path) -> Result<()> {
         });
     }
     make_dir(dir)?;
-    // Without this file, the library lets a directory that was served without TLS accept such connections.
-    if !changed.is_empty() {
-        write(&dir.join("tls-only"), DERIVED, 0o600)?;
-    }
     renew(secrets, dir)
 }
 

@@ -1,5 +1,6 @@
 //! Reads and writes the files of a data directory.
 
+pub(super) mod access;
 pub(super) mod busy;
 pub(super) mod claims;
 pub(super) mod cluster_identity;

@@ -20,12 +20,13 @@ use crate::engine::store::StorageMode;
 use crate::engine::store::files::has_packed_log;
 use crate::error::{Detail, Error, Kind, Result};
 use crate::log;
-use crate::node::config::Goal;
+use crate::node::config::{Config, Goal};
 use crate::node::directory::claims::Claims;
 use crate::node::directory::{files, lock_watch};
 use crate::node::handle::{Node, Phase, destroyed};
 use crate::node::instance::end_of_drain;
 use crate::node::launch::complete;
+use crate::node::launch::keep_key;
 use crate::sys;
 
 /// The interval between attempts to start the node.
@@ -95,6 +96,8 @@ impl Keeper {
             state: Mutex::default(),
             changed: Condvar::new(),
         });
+        let config = keeper.node.config.lock().clone();
+        keep_key(&Config { goal, ..config });
         exit::register(&keeper);
         let own = Arc::clone(&keeper);
         sys::spawn("dqlite-keeper", move || {

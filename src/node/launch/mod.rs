@@ -18,7 +18,7 @@ use crate::node::config::{Config, Goal};
 use crate::node::directory::busy::DirectoryGuard;
 use crate::node::instance::Instance;
 use crate::sys;
-pub(super) use steps::{check_recovery, complete};
+pub(super) use steps::{check_recovery, complete, keep_key};
 
 /// The retry interval of a start that waits for name resolution or for other nodes.
 const RETRY: Duration = Duration::from_millis(200);

@@ -101,6 +101,22 @@ impl Address {
             .all(|at| at.ip().to_canonical().is_loopback()))
     }
 
+    /// Returns the socket addresses of a loopback address, and none for any other. Resolves no names, so `localhost` is the only
+    /// one that counts.
+    pub fn on_loopback(&self) -> Vec<SocketAddr> {
+        let ips = match &self.host {
+            Host::Ip(ip) if ip.to_canonical().is_loopback() => vec![*ip],
+            Host::Name(name) if name.eq_ignore_ascii_case("localhost") => {
+                vec![
+                    std::net::Ipv4Addr::LOCALHOST.into(),
+                    std::net::Ipv6Addr::LOCALHOST.into(),
+                ]
+            }
+            _ => Vec::new(),
+        };
+        ips.into_iter().map(|ip| SocketAddr::new(ip, self.port)).collect()
+    }
+
     /// Returns true for loopback and link-local addresses and for `localhost`, without resolving.
     pub fn is_local(&self) -> bool {
         match &self.host {

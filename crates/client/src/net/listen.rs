@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use socket2::{Domain, Socket, Type};
 
 use crate::error::{Detail, Error, Kind, Result};
-use crate::net::{Address, neighbour};
+use crate::net::{Address, neighbour, peer};
 
 /// The start of a node's answer to a client for which it has no room.
 pub const IS_FULL: &str = "the node has reached its connection limit";
@@ -33,10 +33,10 @@ impl ListenSocket {
         &self.sockets
     }
 
-    /// Returns true if only this host can connect.
-    pub fn is_loopback(&self) -> bool {
+    /// Returns true if the kernel tells which user owns a TCP connection to these sockets.
+    pub fn knows_users(&self) -> bool {
         let mut addresses = self.sockets.iter().filter_map(|it| it.local_addr().ok()?.as_socket());
-        addresses.all(|at| at.ip().to_canonical().is_loopback())
+        addresses.all(peer::finds_listener)
     }
 
     pub fn into_sockets(self) -> Vec<Listening> {

@@ -25,7 +25,7 @@ pub(super) fn listen(at: SocketAddr, backlog: i32) -> Option<Socket> {
 pub(super) enum Owner {
     SameUser,
     SameUserOrRoot,
-    User(u32),
+    OneOf([u32; 3]),
 }
 
 /// Connects to the abstract Unix socket that a node opens in addition to its loopback TCP address `to`. Returns None if that
@@ -40,7 +40,7 @@ pub(super) fn connect(to: SocketAddr, wanted: Owner) -> Option<Socket> {
     let is_wanted = match wanted {
         Owner::SameUser => owner == sys::user() && owner != sys::NOBODY,
         Owner::SameUserOrRoot => owner == sys::user() || owner == 0,
-        Owner::User(user) => owner == user,
+        Owner::OneOf(users) => users.contains(&owner),
     };
     if !is_wanted {
         return None;

@@ -26,7 +26,20 @@ pub fn peer_user(socket: &Socket) -> Option<u32> {
     }
 }
 
+/// Tries the request of `peer_user` on a listening socket. A filter for address families or a sandbox's kernel may refuse it.
+pub(super) fn finds_listener(at: SocketAddr) -> bool {
+    describe(at, at).is_some()
+}
+
 fn tcp_owner(from: SocketAddr, to: SocketAddr) -> Option<u32> {
+    let answer = describe(from, to)?;
+    let number = |at: usize| answer[at..].first_chunk().copied().map(u32::from_ne_bytes);
+    // A closed socket has no inode and seems to belong to root.
+    number(USER).filter(|_| answer[STATE] != TCP_LISTEN && number(INODE) != Some(0))
+}
+
+/// Returns the kernel's description of a socket. In place of a missing one, the kernel finds the listener at `from`.
+fn describe(from: SocketAddr, to: SocketAddr) -> Option<[u8; INODE + 4]> {
     let protocol = Protocol::from(libc::NETLINK_SOCK_DIAG);
     let mut kernel = Socket::new(
         Domain::from(libc::AF_NETLINK),
@@ -38,10 +51,7 @@ fn tcp_owner(from: SocketAddr, to: SocketAddr) -> Option<u32> {
     kernel.send(&request(from, to)).ok()?;
     let mut answer = [0; INODE + 4];
     kernel.read_exact(&mut answer).ok()?;
-    let number = |at: usize| answer[at..].first_chunk().copied().map(u32::from_ne_bytes);
-    // A closed socket has no inode and seems to belong to root. In place of a missing one, the kernel finds a listener.
-    let is_open = answer[STATE] != TCP_LISTEN && number(INODE)? != 0;
-    number(USER).filter(|_| answer[TYPE..].starts_with(&SOCK_DIAG_BY_FAMILY.to_ne_bytes()) && is_open)
+    (answer[TYPE..].starts_with(&SOCK_DIAG_BY_FAMILY.to_ne_bytes())).then_some(answer)
 }
 
 fn request(from: SocketAddr, to: SocketAddr) -> Vec<u8> {

@@ -245,13 +245,13 @@ impl Stream {
     /// because the kernel identifies both processes. A client whose certificate has restricted rights always uses TCP, because
     /// the node would grant it all rights on the Unix socket.
     pub fn connect(address: &Address, tls: Option<&Tls>, deadline: Instant) -> Result<Self> {
-        let hosts = address.resolve(deadline)?;
-        if let (None, Some(credential)) = (tls, key::credential_for(address)) {
-            let socket = credential
-                .connect(&hosts)
-                .map_err(|error| explain(address, Some(&error)))?;
+        if tls.is_none()
+            && let Some(connected) = key::connect(address, deadline)
+        {
+            let socket = connected.map_err(|error| explain(address, Some(&error)))?;
             return Ok(Self::new(socket.into(), false));
         }
+        let hosts = address.resolve(deadline)?;
         let owner = if tls.is_some() {
             Owner::SameUser
         } else {

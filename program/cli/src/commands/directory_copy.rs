@@ -84,8 +84,7 @@ fn create_like(model: &Path, folder: &Path) -> io::Result<()> {
 
 fn is_certificate(file: &fs::DirEntry) -> bool {
     let name = file.file_name().to_string_lossy().into_owned();
-    // The files tls-only and tls-optional say whether the node accepts connections without TLS.
-    let is_named = name.starts_with("tls-") || [".crt", ".key", ".pem"].iter().any(|ending| name.ends_with(ending));
+    let is_named = name != "private.key" && [".crt", ".key", ".pem"].iter().any(|ending| name.ends_with(ending));
     is_named && !file.path().is_dir()
 }
 

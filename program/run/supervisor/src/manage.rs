@@ -94,6 +94,7 @@ impl Place {
             [address] if is_stopped => {
                 let node = Node::new(dqlitepy::generate_node_id(address)?, address, name, &[])?;
                 node.set_shared(false)?;
+                node.set_option("require_tls", "maintenance")?;
                 node.launch()?;
                 Some(Arc::new(node))
             }
@@ -128,6 +129,9 @@ fn export(directory: &Path, options: &ServerOptions) -> Result<i32> {
         )));
     }
     let mut server = Server::new(utf8(directory)?, options)?;
+    if options.require_tls.is_none() {
+        server.node.set_option("require_tls", "maintenance")?;
+    }
     let service = Arc::clone(&server.service);
     let _signals = Supervisor::new(false, move || service.begin_stopping())?;
     forward_log(|| {})?;

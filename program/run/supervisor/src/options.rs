@@ -58,8 +58,8 @@ pub struct Run {
     /// If the cluster has a database for the path of a local SQLite file, use that database and set the file aside
     #[arg(long)]
     pub(super) keep_cluster: bool,
-    /// Serve only this user, root and the program's processes. A new node without --address, --bind and --cluster does so anyway
-    #[arg(long)]
+    /// The default on loopback
+    #[arg(long, hide = true)]
     pub(super) private: bool,
     #[command(flatten)]
     pub(super) instance: InstanceOptions,

@@ -156,6 +156,7 @@ impl MarkerOptions {
         let cluster = self.cluster.as_deref().unwrap_or_default();
         let node = Node::new(dqlitepy::generate_node_id(address)?, address, &dir, &[cluster])?;
         node.set_shared(false)?;
+        node.set_option("require_tls", "maintenance")?;
         node.set_bootstrap(Bootstrap::Unanimous)?;
         for (key, value) in self.node_settings() {
             let pool = marker.file(key).filter(|_| key.ends_with("_ca"));
