@@ -40,14 +40,15 @@ def test_the_invitation_carries_the_variables_that_all_hosts_need():
     assert Path("b.env").read_text() == 'APP_KEY="hidden \\"\\$x"\n' and os.stat("b.env").st_mode & 0o777 == 0o600
 
 
-def test_invitations_without_variables_keep_the_form_of_release_0_5():
+def test_an_invitation_needs_no_variables():
     ok("secret", "secret")
     first, second, secret = free_address(), free_address(), Path("secret").read_text()
     settings = f'address = "{first}"\nbootstrap = "unanimous"\ncluster = ["{first}", "{second}"]\n'
     private("a.invitation", f'{settings}user = "dqlitepy"\nsecret = """\n{secret}"""\n')
     ok(*JOIN, "--address", second)
     ok("invite", "--config=b.toml")
-    assert not os.path.exists("b.env") and "variables" not in Path("b.invitation").read_text()
+    ok("join", "b.invitation", "--config=c.toml", "--no-systemd", "--yes", "--address", free_address())
+    assert not os.path.exists("b.env") and not os.path.exists("c.env")
 
 
 def test_a_misspelt_variable_of_the_service_gets_a_warning():

@@ -3,13 +3,15 @@
 import json
 import os
 import random
+import re
+import signal
 from contextlib import suppress
 
 import pytest
 from support import PROGRAM, wait_until
 from support.seeds import chosen_seed
 
-from .file_hosts import ANNOUNCED, active, is_active, script, start, stored, stored_paths, switch, tree, wait_for_tree
+from .file_hosts import active, is_active, script, start, stored, stored_paths, switch, tree, wait_for_tree
 from .file_pairs import both_ways, start_pair, wait_for_plans, wait_for_row
 from .hosts import execute
 from .room import MIB, expire, full_backup, page_file, poll, small_disk, wait_for_room
@@ -73,22 +75,18 @@ def test_the_disk_gets_the_room_of_a_large_file_back(host, tmp_path):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("live", [MIB, 17 * MIB], ids=["rewritten", "wiped"])
-def test_a_folder_of_an_earlier_release_loses_its_deleted_content(host, tmp_path, live):
-    host.spawn_command(PROGRAM, *host.run_words(("--one-instance", "--files", "*"), ANNOUNCED)[1:])
-    kept, deleted = store_file(active(host), "kept", live), store_file(host, "deleted", MIB)
-    freed = "CREATE TABLE freed AS SELECT randomblob(3000000); DROP TABLE freed"
-    stored(host, f"PRAGMA auto_vacuum = NONE; VACUUM; {freed}; PRAGMA user_version = 0")
-    host.stop()
-    active(start(host))
-    wait_for_row(host, "SELECT 1 FROM state, pragma_user_version, pragma_auto_vacuum WHERE user_version OR auto_vacuum")
+def test_a_database_from_before_0_6_frees_its_pages_and_shrinks_after_a_vacuum(host, tmp_path):
+    kept, deleted = store_file(active(start(host)), "kept", MIB), store_file(host, "deleted", MIB)
+    stored(host, "PRAGMA auto_vacuum = NONE; VACUUM")
     script(host, "os.remove('deleted'); commit()")
     expire(host)
-    is_clean = "SELECT NOT auto_vacuum OR NOT freelist_count FROM pragma_auto_vacuum, pragma_freelist_count"
-    wait_for_row(host, f"SELECT 1 WHERE (SELECT sum(length(data)) FROM chunks) = {live} AND ({is_clean})")
+    wait_for_row(host, f"SELECT 1 WHERE (SELECT sum(length(data)) FROM chunks) = {MIB}")
+    stored(host, "PRAGMA auto_vacuum = INCREMENTAL; VACUUM")
+    later = store_file(host, "later", MIB)
+    script(host, "os.remove('later'); commit()")
+    wait_for_room(host, [host], seconds=30)
     backup = full_backup(host, tmp_path / "store")
-    assert len(backup) < live + MIB // 2 and has_part_of(backup, kept) and not has_part_of(backup, deleted)
-    assert stored(host, "PRAGMA auto_vacuum; PRAGMA integrity_check") == ["2" if live == MIB else "0", "ok"]
+    assert [has_part_of(backup, data) for data in (deleted, later, kept)] == [False, False, True]
 
 
 @pytest.mark.parametrize(
@@ -252,24 +250,22 @@ def test_a_restore_tells_of_the_files_that_it_cannot_bring_back(hosts, tmp_path)
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("live", [MIB, 17 * MIB], ids=["rewritten", "wiped"])
-def test_a_conversion_survives_a_kill_and_a_host_of_an_earlier_release(hosts, live):
-    old, new = hosts(2).nodes
-    for host in (old, new):
-        host.spawn_command(PROGRAM, *host.run_words(("--one-instance", "--lease", "30s", "--files", "*"), ANNOUNCED)[1:])
-    active(old.ready(), new.ready())
-    kept = store_file(switch(old), "kept", live)
-    freed = "CREATE TABLE freed AS SELECT randomblob(12000000); DROP TABLE freed"
-    stored(old, f"PRAGMA auto_vacuum = NONE; VACUUM; {freed}; PRAGMA user_version = 0")
-    new.kill()
-    switch(start(new).ready())
-    is_done = "SELECT 1 FROM state, pragma_user_version, pragma_auto_vacuum WHERE user_version = claims OR auto_vacuum"
-    wait_for_row(new, f"{is_done} OR EXISTS (SELECT 1 FROM chunks WHERE content = -1)")
-    new.kill()
-    start(new).ready()
-    wait_until(lambda: is_active(old) or is_active(new), 90, "a takeover")
-    later = store_file(switch(old), "later", MIB)
-    wait_for_row(switch(new), is_done)
-    wait_for_row(new, f"SELECT 1 WHERE (SELECT sum(length(data)) FROM chunks) = {live + MIB}")
-    assert stored(new, "PRAGMA integrity_check") == ["ok"]
-    assert [(new.folder / name).read_bytes() for name in ("kept", "later")] == [kept, later]
+def test_format_1_waits_for_room_to_migrate(host):
+    with small_disk(host, 135):
+        program = ("sh", "-c", "echo the instance runs; echo pid $$ .; exec sleep 7200")
+        active(host.start("--one-instance", "--lease", "30s", "--files", "*", program=program)).wait_for_log(" .\n")
+        kept = store_file(host, "kept", MIB)
+        script(host, "commit()")
+        # A node that starts on a full disk still admits small transactions, so this one has to keep running.
+        columns = "ALTER TABLE chunks DROP COLUMN zeros; ALTER TABLE chunks DROP COLUMN version"
+        stored(host, f"DROP INDEX versions; {columns}; UPDATE state SET format = 1; PRAGMA incremental_vacuum")
+        fill_disk(host, 6 * MIB)
+        for size in (40000, 3000):
+            assert "full" in script(host, f"for _ in range(4000): commit(bytes({size}))", check=False).stderr
+        os.kill(int(re.search(r"pid (\d+) ", host.log())[1]), signal.SIGKILL)
+
+        host.wait_for_log("the stored files need a migration to format 2")
+        assert stored(host, "SELECT format FROM state") == ["1"] and not is_active(host)
+        (host.dir / "filler").unlink()
+        wait_until(lambda: is_active(host), 90, host.log)
+        assert stored(host, "SELECT format FROM state") == ["2"] and (host.folder / "kept").read_bytes() == kept

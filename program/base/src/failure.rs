@@ -26,7 +26,7 @@ pub enum Cause {
     BadLine,
     /// Nobody reads the output any more.
     OutputClosed,
-    /// The leader runs a release that lacks what the call needs.
+    /// The leader runs go-dqlite, which lacks what the call needs.
     OldLeader,
     NoLeader,
     Timeout,

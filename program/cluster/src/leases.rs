@@ -60,9 +60,6 @@ pub struct Program {
     /// A sentence for each file that cannot be copied safely without `--mount`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unsafe_files: Vec<String>,
-    /// The files keep the format of 0.4 until the program starts while all members are upgraded.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub files_await_upgrade: bool,
 }
 
 #[derive(Clone, Serialize)]
@@ -117,18 +114,16 @@ impl Leases {
         Ok(self.0.query_row(sql, params![name], |row| row.get(0))?)
     }
 
-    /// Fails with `Cause::OldLeader` if the leader is older than 0.6, and so can end transactions when it hands over.
-    pub fn check_handover(&self) -> Result<()> {
-        self.require_function("dqlitepy_leader_age()", "0.6")
-    }
-
-    /// Runs a statement whose only possible fault is that the leader lacks the function of `call`.
-    fn require_function(&self, call: &str, since: &str) -> Result<()> {
-        match self.0.query_row(&format!("SELECT {call}"), &[], |_| Ok(())) {
-            Err(error) if error.kind() == SQL_ERROR => {
-                let message = format!("the leader is older than {since}. What to do: upgrade it");
-                Err(Failure::with_cause(Cause::OldLeader, message))
-            }
+    /// Fails with `Cause::OldLeader` if the leader lacks the functions for leases.
+    fn require_timers(&self) -> Result<()> {
+        match self
+            .0
+            .query_row("SELECT dqlitepy_lease_remaining('', 0)", &[], |_| Ok(()))
+        {
+            Err(error) if error.kind() == SQL_ERROR => Err(Failure::with_cause(
+                Cause::OldLeader,
+                "the leader runs go-dqlite, which has no leases. What to do: replace it with dqlitepy",
+            )),
             done => Ok(done?),
         }
     }
@@ -164,7 +159,7 @@ impl Leases {
             })
         });
         if lease.as_ref().is_err_and(|error| error.kind() == SQL_ERROR) {
-            self.require_function("dqlitepy_lease_remaining('', 0)", "0.4")?;
+            self.require_timers()?;
         }
         Ok(lease.optional()?)
     }
@@ -352,7 +347,6 @@ impl Leases {
             hosts,
             file_problem: None,
             unsafe_files: Vec::new(),
-            files_await_upgrade: false,
         }))
     }
 

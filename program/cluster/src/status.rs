@@ -188,9 +188,6 @@ fn show(found: &Report, removed: Option<Finding>, as_json: bool) -> Result<()> {
         let (files, size) = (aside.files, dqlitepy_base::report::size(aside.bytes));
         Some(format!("Files set aside on {address}: {files}, with {size}, in {name}"))
     }));
-    if program.as_ref().is_some_and(|program| program.files_await_upgrade) {
-        lines.push("Files: not ordered until the program starts while all members run 0.5 or later".to_owned());
-    }
     lines.extend(members.iter().filter_map(|member| {
         let (used, others) = member.secret_ids().split_first()?;
         let other = others
@@ -234,7 +231,7 @@ fn row(member: &Member) -> Vec<String> {
         // The first digits of a checksum suffice for a comparison by eye.
         storage.map(|it| format!("{:.8} at {}", it.checksum, it.changed_index)),
     ];
-    // Nodes of go-dqlite, and of this library before 0.2.0, answer without saying this.
+    // Nodes of go-dqlite answer without saying this.
     let unknown = if member.reachable { "unknown" } else { "-" };
     cells.map(|cell| cell.unwrap_or_else(|| unknown.to_owned())).into()
 }

@@ -59,7 +59,7 @@ pub struct Extension {
     pub checksum: Option<String>,
 }
 
-/// What `dqlitepy_client_status` returns. Nodes of go-dqlite and of earlier releases leave fields out.
+/// What `dqlitepy_client_status` returns. Nodes of go-dqlite leave fields out.
 #[derive(Clone, Default, Deserialize, Serialize)]
 pub struct Answer {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -71,7 +71,7 @@ pub struct Answer {
     last_index: Option<u64>,
     pub databases: Option<Vec<Database>>,
     pub version: Option<String>,
-    failure_domain: Option<u64>,
+    pub(super) failure_domain: Option<u64>,
     weight: Option<u64>,
     applied_index: Option<u64>,
     cluster_id: Option<String>,
@@ -250,7 +250,6 @@ impl Survey {
             && let Some(session) = read()
         {
             program.file_problem = dqlitepy_files::problem(&session).unwrap_or_default();
-            program.files_await_upgrade = dqlitepy_files::awaits_upgrade(&session).unwrap_or_default();
             program.unsafe_files = dqlitepy_files::unsafe_files(&session).unwrap_or_default();
         }
     }
@@ -394,6 +393,10 @@ impl Member {
         self.answer.as_ref()?.setup.as_ref()
     }
 
+    pub(super) fn note(&self) -> Option<&Note> {
+        self.answer.as_ref()?.note.as_ref()
+    }
+
     pub(super) fn is_voter(&self) -> bool {
         self.role == Some(dqlitepy::Role::Voter.name())
     }
@@ -419,7 +422,7 @@ impl Member {
         self.answer.as_ref()?.databases.as_deref()
     }
 
-    /// Returns the ids of its secrets, beginning with the one in use. Members before 0.5 report none.
+    /// Returns the ids of its secrets, beginning with the one in use.
     pub fn secret_ids(&self) -> &[String] {
         self.answer.as_ref().map_or(&[], |it| &it.secret_ids)
     }

@@ -143,9 +143,6 @@ impl Verdict {
         faults.extend(program.as_ref().and_then(Program::fault));
         faults.extend(program.iter().flat_map(Program::blocked_hosts));
         faults.extend(program.iter().flat_map(|it| it.unsafe_files.clone()));
-        if program.as_ref().is_some_and(|it| it.one_instance) {
-            faults.extend(members.iter().filter_map(ignored_lease));
-        }
         let found = hazards(survey).into_iter().chain(findings(members));
         let (mistakes, risks): (Vec<_>, Vec<_>) = found.partition(|it| it.is_fault);
         faults.extend(mistakes.into_iter().map(|it| it.text));
@@ -173,17 +170,6 @@ impl Verdict {
                 .collect(),
         }
     }
-}
-
-/// Returns a fault for a member whose version has `run`, but not `--one-instance`.
-fn ignored_lease(member: &Member) -> Option<String> {
-    let version = member.answer.as_ref()?.version.as_ref()?;
-    version.starts_with("0.3.").then(|| {
-        format!(
-            "{} runs {version}, which ignores --one-instance and may run a second program. What to do: upgrade it",
-            member.address
-        )
-    })
 }
 
 fn faults(members: &[Member]) -> Vec<String> {

@@ -7,16 +7,15 @@ use dqlitepy::params;
 use dqlitepy_base::failure::{Failure, Result};
 
 use crate::file::entry::Known;
-use crate::file::tree::{holes, parents};
+use crate::file::tree::parents;
 use crate::follow::mirror::accepts;
 use crate::local::replica::Replica;
 use crate::local::watcher::{Look, Paths};
 use crate::publish::round::Round;
 use crate::publish::writer::Writer;
-use crate::stored::store;
+use crate::stored::{room, store};
 
 const MOST_NAMED: usize = 10;
-const MOST_ZEROS: u64 = 16 << 20;
 /// Separates a host from its `--import-from` in a row of `hosts`.
 const CHOOSES: &str = " chooses ";
 
@@ -32,8 +31,7 @@ pub struct FirstStart<'a> {
 
 impl FirstStart<'_> {
     /// Adds this host's files if it is its turn. Returns the host whose turn it is, or None if the first start is over.
-    /// `may_migrate` tells whether all members know format 2.
-    pub(crate) fn advance(&self, replica: &mut Replica, may_migrate: &dyn Fn() -> bool) -> Result<Option<String>> {
+    pub(crate) fn advance(&self, replica: &mut Replica) -> Result<Option<String>> {
         store::create(&mut replica.session)?;
         if replica.state()?.is_settled {
             return Ok(None);
@@ -47,17 +45,15 @@ impl FirstStart<'_> {
         if let Some(other) = missing.first().filter(|host| **host != self.address) {
             return Ok(Some((*other).to_owned()));
         }
+        if reported.is_empty() {
+            // In a session of its own, because the setting would make another one fail after a change of the leader.
+            room::make_shrinkable(&store::open_session(&replica.node)?)?;
+        }
         let (mut writer, _) = Writer::claim(&replica.node, &replica.gate, "")?;
         // The hosts before this one must keep those of their files that it overrides.
         writer.execute("UPDATE state SET origin = random()", &[])?;
         load(replica, &writer)?;
         let paths = self.choose(replica, &reported, chosen.is_some())?;
-        // Format 1 would store the zeros of holes. Otherwise it stays, because a host of 0.4 may still join.
-        let found = paths.keys().filter_map(|path| replica.root.find(path).ok()?);
-        let zeros = found.fold(0, |sum, (_, found)| holes(&found).saturating_add(sum));
-        if !writer.state.is_mutable && zeros > MOST_ZEROS && may_migrate() {
-            writer.write(&|session| session.execute_batch(store::MIGRATION))?;
-        }
         replica.is_mutable = writer.state.is_mutable;
         let mut background = None;
         let mut round = Round::new(replica, &mut writer, &mut background);

@@ -32,5 +32,5 @@ pub use local::index::{INDEX_FILE, is_indexed};
 pub use ordering::recorder::{Recorder, Turn};
 pub use publish::hazards::{UNSAFE_REMEDY, unsafe_files};
 pub use publish::retention::TermWithoutBackups;
-pub use service::{Files, OlderMember, export, local_files};
-pub use stored::store::{DATABASE, Unrevived, awaits_upgrade, is_in_use, problem, revive, totals};
+pub use service::{Files, export, local_files};
+pub use stored::store::{DATABASE, Unrevived, is_in_use, problem, revive, totals};

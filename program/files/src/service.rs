@@ -35,14 +35,10 @@ const GRACE: Duration = Duration::from_millis(200);
 const STILL_WRITTEN: &str =
     "the files have changed meanwhile. What to do: stop the program on all hosts, and repeat this";
 
-/// Returns the address of a member that may not know format 2, if there is one.
-pub type OlderMember = Box<dyn Fn() -> Result<Option<String>> + Send + Sync>;
-
 /// The replicated files of one host.
 pub struct Files {
     pub recorder: Recorder,
     pub aside: Arc<Aside>,
-    older_member: OlderMember,
     ask_leader: TermWithoutBackups,
     gate: Arc<Gate>,
     replica: Arc<Mutex<Replica>>,
@@ -59,29 +55,21 @@ impl Files {
         selection: Selection,
         databases: Databases,
         first_start: &FirstStart<'_>,
-        older_member: OlderMember,
         ask_leader: TermWithoutBackups,
     ) -> Result<Self> {
         host.report(Event::Examining);
         let session = Waiting::new(&**host).until_done(|| Ok(open_session(node)?))?;
         let mut replica = Replica::new(Arc::clone(host), node, session, databases.rule(), selection)?;
         replica.databases = Some(databases);
-        Self::join(replica, first_start, older_member, ask_leader)
+        Self::join(replica, first_start, ask_leader)
     }
 
-    fn join(
-        mut replica: Replica,
-        first_start: &FirstStart<'_>,
-        older_member: OlderMember,
-        ask_leader: TermWithoutBackups,
-    ) -> Result<Self> {
+    fn join(mut replica: Replica, first_start: &FirstStart<'_>, ask_leader: TermWithoutBackups) -> Result<Self> {
         let host = Arc::clone(&replica.gate.host);
         let mut waiting = Waiting::new(&*host);
         adopt_options(&mut replica);
         waiting.until_done(|| forget_choices(&replica))?;
-        while let Some(other) =
-            waiting.until_done(|| first_start.advance(&mut replica, &|| matches!(older_member(), Ok(None))))?
-        {
+        while let Some(other) = waiting.until_done(|| first_start.advance(&mut replica))? {
             waiting.pause(&format!(
                 "for {other} to start with --files and add its files; --import-from names a single host"
             ))?;
@@ -103,7 +91,6 @@ impl Files {
                 beneath: replica.root_path.clone(),
                 shown: replica.selection.root.clone(),
             }),
-            older_member,
             ask_leader,
             gate: Arc::clone(&replica.gate),
             replica: Arc::new(Mutex::new(replica)),
@@ -143,9 +130,6 @@ impl Files {
             replica.index.writer = writer.state.writer;
             replica.index.save();
         }
-        if !writer.state.is_mutable {
-            self.migrate(&mut writer)?;
-        }
         complete_rename(replica, &mut writer)?;
         forget_node_files(replica, &mut writer)?;
         update(replica)?;
@@ -168,24 +152,6 @@ impl Files {
         // Without this record, the host would set all edits aside after a power loss.
         let _ = replica.index.sync();
         Ok(writer)
-    }
-
-    /// Changes to format 2 if all members know it. A host of 0.4 would end, with its node.
-    fn migrate(&self, writer: &mut Writer) -> Result<()> {
-        let obstacle = match (self.older_member)() {
-            // The program must start on a full disk too.
-            Ok(None) => match writer.write(&|session| session.execute_batch(store::MIGRATION)) {
-                Err(error) if matches!(error.cause, Cause::Library(_)) => error.message,
-                done => return done,
-            },
-            Ok(Some(address)) => format!("{address} runs an earlier release or does not answer"),
-            Err(error) => error.message,
-        };
-        log::warn!(
-            "the files keep the format of 0.4, so they are not ordered, and a changed one is sent whole: {obstacle}. What to do: \
-             upgrade and start all members, and then move the program with `dqlitepy activate`"
-        );
-        Ok(())
     }
 
     /// Stops storing without waiting for the cluster. Fails if the ended program has left changes.

@@ -191,15 +191,6 @@ impl Folder {
         self.rule.root != self.rule.shown
     }
 
-    /// Returns the user and the group of a file beneath a mount, unless it is root's.
-    pub(crate) fn mounted_owner(&self, relative: &str) -> Option<(u32, u32)> {
-        let found = self
-            .is_mounted()
-            .then(|| fs::symlink_metadata(self.rule.path(relative)))?
-            .ok()?;
-        (found.uid() != 0).then(|| (found.uid(), found.gid()))
-    }
-
     pub(crate) fn display(&self, relative: &str) -> String {
         self.rule.shown.join(relative).display().to_string()
     }
@@ -267,7 +258,7 @@ impl Change<'_> {
             self.impose(&path.to_string_lossy(), &row);
             return Ok(());
         }
-        // A host of an earlier release has created it.
+        // A release before 0.5 has created it.
         if let Some(mode) = database.mode.filter(|_| *former == File::Outdated) {
             draft
                 .as_file()

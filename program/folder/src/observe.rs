@@ -128,7 +128,7 @@ impl Change<'_> {
         Ok(File::Sqlite)
     }
 
-    /// Sessions, and hosts that run 0.3, change a database without marking it as used.
+    /// Sessions change a database without marking it as used.
     fn check_unused(&mut self, database: &mut Database) -> Result<()> {
         let Some(digest) = &database.digest else {
             self.notes.verified.remove(&database.name);

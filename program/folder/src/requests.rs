@@ -202,7 +202,6 @@ fn move_out(folder: &Folder, place: &Place, name: &str, caller: &mut dyn Caller)
         seen: i64::MAX,
         uploaded: None,
         mode: None,
-        owner: None,
         access: None,
         is_copy: false,
     };

@@ -172,7 +172,6 @@ impl Change<'_> {
             seen,
             uploaded,
             mode: task.mode,
-            owner: places.first().and_then(|place| folder.mounted_owner(&place.path)),
         };
         // A former instance may have written the file that an import or a repair follows.
         let fence = match fence::current() {

@@ -16,7 +16,7 @@ use dqlitepy_connect::{self as connect, Connect, TlsSecret, TlsSecrets, tls_file
 
 use crate::config::Place;
 
-/// These comments follow a file's second secret. Releases before 0.5 ignore them, and write none.
+/// These comments follow a file's second secret. Files from before 0.5 have none.
 const NEW: &str = " # new";
 const FORMER: &str = " # former";
 
@@ -66,9 +66,7 @@ pub(crate) fn secret(options: &SecretOptions, config: &Place) -> Result<i32> {
     report::line(&format!("{file}: {}.", secrets.describe()?))?;
     report::line(&format!("Copy the file to all members{next}."))?;
     if options.rotate.is_some() && cluster.is_none() {
-        report::line(
-            "No member was asked. Restart those that get the secret's content in a variable, or run a release before 0.5.",
-        )?;
+        report::line("No member was asked. Restart those that get the secret's content in a variable.")?;
     }
     Ok(0)
 }
@@ -194,7 +192,7 @@ fn check_members(cluster: &str, file: &str, next: &[String], seconds: u32) -> Re
 fn obstacle(member: &Member, next: &[String]) -> Option<String> {
     let (ids, signing) = (member.secret_ids(), next.first()?);
     Some(match ids.first() {
-        None if member.reachable => "reports no secret, like all releases before 0.5".to_owned(),
+        None if member.reachable => "reports no secret".to_owned(),
         None => "is unreachable".to_owned(),
         Some(used) if !next.contains(used) => format!("uses the secret {used}"),
         Some(_) if !ids.contains(signing) => format!("does not accept the secret {signing}"),

@@ -50,9 +50,7 @@ pub(super) fn text(
         ]
         .contains(&key),
     });
-    // Release 0.5 refuses this key, so only an invitation that needs it has it.
-    let carried = Some(environment::carried(variables).text()).filter(|it| !it.is_empty());
-    table.extend(carried.map(|text| ("variables".to_owned(), text.into())));
+    table.insert("variables".to_owned(), environment::carried(variables).text().into());
     // The secret comes last, so that a truncated copy is refused.
     format!(
         "# For `dqlitepy join`. Whoever has this file controls the cluster.\n{table}user = {}\nsecret = {}\n",

@@ -25,7 +25,7 @@ const SETTINGS: u8 = b'S';
 const POSITION: u8 = b'P';
 const ENTRY: u8 = b'E';
 const REMOVAL: u8 = b'R';
-/// These marks are removals of impossible paths, because 0.5 stops reading at a record of an unknown kind.
+/// These marks are removals of impossible paths.
 const FLUSH_BEGUN: &[u8] = b"/flush begun";
 const FLUSH_ENDED: &[u8] = b"/flush ended";
 
@@ -196,7 +196,7 @@ impl Index {
         self.log = log.or_else(|| self.rewrite().ok());
         let numbers = [origin, head, stamp, self.writer];
         let may_be_ahead = self.is_intact && !self.is_finished;
-        // 0.4 ignores these bytes. The zeros tell 0.5 that no file is flushed.
+        // The first eight bytes are unused.
         let bytes = [&[0; 8][..], &[may_be_ahead.into(), self.volumes]].concat();
         self.log.take_if(|log| {
             write(log, POSITION, &numbers, &bytes)

@@ -281,8 +281,8 @@ impl<'a> Round<'a> {
                 mark(&mut self.replica.watcher.changed, path.to_owned(), Look::Content);
                 return Ok(before);
             }
-            // In format 2, a content belongs to one file. The path's former one may live on under another name.
-            let is_free = |it: &Known| !self.writer.state.is_mutable || it.inode == found.ino();
+            // A content belongs to one file. The path's former one may live on under another name.
+            let is_free = |it: &Known| it.inode == found.ino();
             let stored = self
                 .twin(&found)
                 .or(before.filter(is_free))

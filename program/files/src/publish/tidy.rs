@@ -8,13 +8,11 @@ use crate::local::replica::Replica;
 use crate::publish::retention::{Retention, TermWithoutBackups};
 use crate::publish::writer::Writer;
 use crate::stored::room::{self, COLLECTED, Deleted, STEP};
-use crate::stored::store::{KEEP_DELETED, open_session};
+use crate::stored::store::KEEP_DELETED;
 
 const PLAN_EVERY: Duration = Duration::from_secs(5);
 /// How long steps follow each other while no commit waits.
 const TURN: Duration = Duration::from_millis(100);
-/// Up to so many pages (16 MiB), a database from before 0.6 is rewritten. Syncs wait meanwhile.
-const MOST_REWRITTEN: i64 = 4096;
 /// About the free bytes at which a node refuses to grow.
 const UNUSABLE: u64 = 16 << 20;
 
@@ -27,7 +25,6 @@ pub(crate) struct Tidy {
     /// The contents to release, and the number of free pages to give back.
     due: Vec<i64>,
     surplus: i64,
-    may_rewrite: bool,
     pub(crate) has_work: bool,
 }
 
@@ -39,7 +36,6 @@ impl Tidy {
             most_sent: UNUSABLE / 4,
             due: Vec::new(),
             surplus: 0,
-            may_rewrite: true,
             has_work: false,
         }
     }
@@ -52,7 +48,7 @@ impl Tidy {
         writer.keep_pace();
         let (began, gate) = (Instant::now(), &replica.gate);
         while self.has_work {
-            self.has_work = self.step(replica, writer).unwrap_or(false);
+            self.has_work = self.step(writer).unwrap_or(false);
             if began.elapsed() >= TURN || gate.is_awaited() || gate.order.update(|turns| turns.is_due()) {
                 break;
             }
@@ -86,30 +82,16 @@ impl Tidy {
     }
 
     /// Does a small part of the work. Returns false if the plan is complete.
-    fn step(&mut self, replica: &Replica, writer: &mut Writer) -> Result<bool> {
+    fn step(&mut self, writer: &mut Writer) -> Result<bool> {
         if writer.collect(&self.due.split_off(self.due.len().saturating_sub(COLLECTED)))? {
             return Ok(true);
         }
-        let (pages, claim) = (room::pages(&writer.session)?, writer.state.claims);
-        if pages.can_shrink {
-            if pages.free.min(self.surplus) <= 0 {
-                // An operator's VACUUM may have interrupted a wipe.
-                return writer.collect(room::filler(&writer.session)?.as_slice());
-            }
-            self.surplus -= STEP;
-            writer.write(&room::shrink)?;
-        } else if pages.used <= MOST_REWRITTEN && std::mem::take(&mut self.may_rewrite) {
-            writer.collect(room::filler(&writer.session)?.as_slice())?;
-            // The setting would make the writer's session fail after a change of the leader.
-            room::make_shrinkable(&open_session(&replica.node)?)?;
-            writer.set_wiping(!room::pages(&writer.session)?.can_shrink)?;
-        } else if pages.wiped == claim {
+        let pages = room::pages(&writer.session)?;
+        if !pages.can_shrink || pages.free.min(self.surplus) <= 0 {
             return Ok(false);
-        } else if pages.free > 0 {
-            writer.write(&|session| room::fill(session, pages.free))?;
-        } else {
-            writer.write(&|session| room::note_wiped(session, claim))?;
         }
+        self.surplus -= STEP;
+        writer.write(&room::shrink)?;
         Ok(true)
     }
 }

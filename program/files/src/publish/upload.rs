@@ -32,8 +32,8 @@ impl Base {
         let mut names = replica.index.with_id(content.id).peekable();
         Self {
             content,
-            may_append: !replica.is_mutable || replica.index.is_sole_user(content, found.ino()),
-            may_patch: replica.is_mutable && found.is_file() && names.peek().is_some() && names.all(|it| is_name(it.0)),
+            may_append: replica.index.is_sole_user(content, found.ino()),
+            may_patch: found.is_file() && names.peek().is_some() && names.all(|it| is_name(it.0)),
         }
     }
 }
@@ -70,7 +70,6 @@ impl Upload {
         } else {
             found.len() as i64
         };
-        let is_mutable = writer.state.is_mutable;
         let phase = base.map_or(Phase::Sending, |mut base| match writer.patches.get(&base.content.id) {
             // The round has read the file before, and this patch replaces that one.
             Some(pending) => {
@@ -78,7 +77,7 @@ impl Upload {
                 Self::comparing(base, size)
             }
             None if (1..=size).contains(&base.content.size) => {
-                let is_older = is_mutable && as_sum(&base.content.hash).is_none();
+                let is_older = as_sum(&base.content.hash).is_none();
                 Phase::Hashing(base, is_older.then(|| Hasher::new(false)))
             }
             None => Self::comparing(base, size),
@@ -90,8 +89,8 @@ impl Upload {
             phase,
             id: 0,
             done: 0,
-            data: (is_mutable && holes(found) > CHUNK as u64).then_some(0..0),
-            hash: Hasher::new(is_mutable),
+            data: (holes(found) > CHUNK as u64).then_some(0..0),
+            hash: Hasher::new(true),
             time_comparing: Duration::ZERO,
         }
     }
@@ -133,7 +132,7 @@ impl Upload {
             // In this step, before another upload can continue the same content.
             return self.send(writer);
         }
-        self.restart(Self::comparing(base, self.size), writer)
+        self.restart(Self::comparing(base, self.size))
     }
 
     fn compare(&mut self, writer: &mut Writer, mut patch: Patch) -> Attempt<bool> {
@@ -154,7 +153,7 @@ impl Upload {
         // A new content needs no memory and no large transaction.
         let has_shrunk = data.is_empty() && self.done < self.size;
         if has_shrunk || !is_complete || patch.bytes > writer.room_for_patch().min(self.size as usize / 2) {
-            return self.restart(Phase::Sending, writer);
+            return self.restart(Phase::Sending);
         }
         if self.done < self.size {
             self.phase = Phase::Comparing(patch);
@@ -166,10 +165,10 @@ impl Upload {
         Ok(false)
     }
 
-    fn restart(&mut self, phase: Phase, writer: &Writer) -> Attempt<bool> {
+    fn restart(&mut self, phase: Phase) -> Attempt<bool> {
         self.source.rewind()?;
         self.data.iter_mut().for_each(|data| *data = 0..0);
-        (self.phase, self.done, self.hash) = (phase, 0, Hasher::new(writer.state.is_mutable));
+        (self.phase, self.done, self.hash) = (phase, 0, Hasher::new(true));
         Ok(true)
     }
 

@@ -75,26 +75,25 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// Shuts earlier writers out, and returns the state that they have left. Without a fence it serves the first start, and
-    /// fails once that is over.
+    /// Shuts earlier writers out, migrates format 1, and returns the state that they have left. Without a fence it serves the
+    /// first start, and fails once that is over.
     pub(crate) fn claim(node: &Node, gate: &Arc<Gate>, fence: &str) -> Result<(Self, State)> {
         let (mut session, procedures) = (open_session(node)?, Procedures::new(open_session(node)?));
-        let pages = room::pages(&session)?;
-        if !pages.can_shrink && pages.used + pages.free <= room::STEP {
-            // A new database gets this before its first files. `Tidy` tries again.
-            let _ = room::make_shrinkable(&open_session(node)?);
-        }
-        let (before, state, can_shrink) = session.run_transaction(|session| {
+        let mut migrates = false;
+        let claimed = session.run_transaction(|session| {
             fence::require(session, fence)?;
             let before = store::state(session)?;
             let sql = "UPDATE state SET stamp = random(), writer = random(), claims = claims + 1, problem = NULL \
                        WHERE ? OR NOT is_settled";
-            session.execute(sql, params![!fence.is_empty()])?;
-            let (state, pages) = (store::state(session)?, room::pages(session)?);
-            if !pages.can_shrink && pages.wiped == before.claims {
-                room::note_wiped(session, state.claims)?;
+            migrates = session.execute(sql, params![!fence.is_empty()])? > 0 && !before.is_mutable;
+            if migrates {
+                session.execute_batch(store::MIGRATION)?;
             }
-            Ok((before, state, pages.can_shrink))
+            Ok((before, store::state(session)?))
+        });
+        let (before, state) = claimed.map_err(|error| match Failure::from(error) {
+            error if migrates && error.cause == FULL => no_room_to_migrate(&error),
+            error => error,
         })?;
         if before.claims == state.claims {
             return Err(superseded());
@@ -123,17 +122,7 @@ impl Writer {
             batch: CHUNK,
             has_leftovers: true,
         };
-        if !can_shrink {
-            writer.set_wiping(true)?;
-        }
         Ok((writer, before))
-    }
-
-    /// Sets whether freed pages are overwritten with zeros. Those are replicated like data.
-    pub(crate) fn set_wiping(&self, is_on: bool) -> Result<()> {
-        let sql = format!("PRAGMA secure_delete = {}", if is_on { "ON" } else { "FAST" });
-        self.session.execute_batch(&sql)?;
-        Ok(self.procedures.session.execute_batch(&sql)?)
     }
 
     /// Declares that no round is running, so that `collect` may free all contents without an entry but this one.
@@ -158,9 +147,7 @@ impl Writer {
     /// Returns whether a content has exactly this size. Another path, or an abandoned upload, may have continued it.
     pub(crate) fn ends_at(&mut self, content: i64, size: i64) -> Result<bool> {
         self.flush_content(content)?;
-        let zeros = chunks::zeros(self.state.is_mutable);
-        let sql =
-            &format!("SELECT start + length(data) + {zeros} FROM chunks WHERE content = ? ORDER BY start DESC LIMIT 1");
+        let sql = "SELECT start + length(data) + zeros FROM chunks WHERE content = ? ORDER BY start DESC LIMIT 1";
         Ok(value(&self.session, sql, params![content]).optional()? == Some(size))
     }
 
@@ -168,7 +155,7 @@ impl Writer {
     pub(crate) fn read(&mut self, content: i64, part: Range<i64>) -> Result<Vec<u8>> {
         self.flush_content(content)?;
         let mut bytes = Vec::new();
-        for mut chunk in chunks::read(&self.session, self.state.is_mutable, content, part.clone())? {
+        for mut chunk in chunks::read(&self.session, true, content, part.clone())? {
             bytes.append(&mut chunk.data);
             bytes.resize((chunk.range.end - part.start) as usize, 0);
         }
@@ -193,18 +180,14 @@ impl Writer {
         self.state.position.head + 1
     }
 
-    /// Adds a row beyond the published size of a content. In format 2, empty `data` stands for zeros.
+    /// Adds a row beyond the published size of a content. Empty `data` stands for zeros.
     pub(crate) fn add_chunk(&mut self, content: i64, Range { start, end }: Range<i64>, data: Vec<u8>) -> Result<()> {
-        let is_hole = self.state.is_mutable && is_zero(&data);
+        let is_hole = is_zero(&data);
         let (data, zeros) = if is_hole { (Vec::new(), end - start) } else { (data, 0) };
         self.make_room(data.len())?;
         let mut row = vec![Value::Integer(content), Value::Integer(start), Value::Blob(data)];
-        if self.state.is_mutable {
-            row.extend([zeros, self.version()].map(Value::Integer));
-            self.chunks.push((chunks::INSERT, row));
-        } else {
-            self.chunks.push(("INSERT INTO chunks VALUES (?1, ?2, ?3)", row));
-        }
+        row.extend([zeros, self.version()].map(Value::Integer));
+        self.chunks.push((chunks::INSERT, row));
         self.debt += 1;
         Ok(())
     }
@@ -331,8 +314,7 @@ impl Writer {
 
     /// Frees all deleted content, also if a backup may need it, or else the free pages. Returns false if there was neither.
     pub(crate) fn free_all(&mut self) -> Result<bool> {
-        let deleted = room::deleted(&self.session)?.into_iter().map(|it| it.content);
-        let contents: Vec<_> = deleted.chain(room::filler(&self.session)?).collect();
+        let contents: Vec<_> = room::deleted(&self.session)?.iter().map(|it| it.content).collect();
         let (mut batches, mut has_freed) = (contents.chunks(COLLECTED), false);
         while self.collect(batches.next().unwrap_or_default())? {
             has_freed = true;
@@ -465,4 +447,12 @@ impl Writer {
 
 fn superseded() -> Failure {
     Failure::with_cause(Cause::Retry, "another host or a restore has changed the stored files")
+}
+
+fn no_room_to_migrate(error: &Failure) -> Failure {
+    let message = format!(
+        "the program cannot start, because the stored files need a migration to format 2: {error}. What to do: make room \
+         on the disks of the data directories. The files are unchanged"
+    );
+    Failure::with_cause(FULL, message)
 }

@@ -36,17 +36,10 @@ pub(crate) struct Chunk {
     pub(crate) data: Vec<u8>,
 }
 
-/// Returns the expression for a row's number of zeros.
-pub(crate) fn zeros(is_mutable: bool) -> &'static str {
-    if is_mutable { "zeros" } else { "0" }
-}
-
 /// Returns about the first megabyte of a part of a content. Returns nothing if that has been freed.
 pub(crate) fn read(session: &Session, is_mutable: bool, content: i64, mut wanted: Range<i64>) -> Result<Vec<Chunk>> {
-    let sql = format!(
-        "SELECT start, data, {} FROM chunks WHERE {OVERLAPPING} ORDER BY start",
-        zeros(is_mutable)
-    );
+    let zeros = if is_mutable { "zeros" } else { "0" };
+    let sql = format!("SELECT start, data, {zeros} FROM chunks WHERE {OVERLAPPING} ORDER BY start");
     let last = wanted.end.min(wanted.start.saturating_add(MOST_READ));
     let (mut rows, mut chunks) = (session.query(&sql, params![content, wanted.start, last])?, Vec::new());
     while let Some(row) = rows.next_row()? {

@@ -1,7 +1,6 @@
 //! The statements that give the room of deleted files back.
 //!
 //! Room returns in three stages: deleted entries *release* their content, its chunks are *collected*, and the database *shrinks*.
-//! A large database from before 0.6 cannot shrink. Its free pages are *wiped* instead, because zeros take no room.
 
 use dqlitepy::{Connection as Session, Result, params};
 
@@ -9,12 +8,8 @@ use crate::stored::store::{rows, value};
 
 /// How many contents a transaction releases, and how many rows it collects.
 pub(crate) const COLLECTED: usize = 64;
-/// How many pages a transaction moves or wipes. A node tries up to 1 MiB on a full disk too.
+/// How many pages a transaction moves. A node tries up to 1 MiB on a full disk too.
 pub(crate) const STEP: i64 = 200;
-/// The content that occupies free pages during a wipe. It has no row at the offset 0, so no trigger lists it as unused.
-const FILLER: i64 = -1;
-/// The bytes of a value in one of SQLite's overflow pages.
-const PAYLOAD: i64 = 4092;
 const UNUSED: &str = "SELECT content FROM unused WHERE content IS NOT ?1 AND content <= ?2 ORDER BY content LIMIT 64";
 
 /// A content that only deleted entries name.
@@ -105,53 +100,29 @@ pub(crate) fn trim(session: &Session, [content, size]: [i64; 2]) -> Result<u64> 
 }
 
 pub(crate) struct Pages {
-    pub(crate) used: i64,
     pub(crate) free: i64,
+    /// False for a database from before 0.6, which only reuses its free pages.
     pub(crate) can_shrink: bool,
-    /// The last claim under which all free pages held zeros. A host of 0.5 does not advance it.
-    pub(crate) wiped: i64,
 }
 
 pub(crate) fn pages(session: &Session) -> Result<Pages> {
-    let sql = "SELECT page_count - freelist_count, freelist_count, auto_vacuum > 0, user_version \
-               FROM state, pragma_page_count, pragma_freelist_count, pragma_auto_vacuum, pragma_user_version";
+    let sql = "SELECT freelist_count, auto_vacuum > 0 FROM state, pragma_freelist_count, pragma_auto_vacuum";
     session.query_row(sql, &[], |row| {
         Ok(Pages {
-            used: row.get(0)?,
-            free: row.get(1)?,
-            can_shrink: row.get(2)?,
-            wiped: row.get(3)?,
+            free: row.get(0)?,
+            can_shrink: row.get(1)?,
         })
     })
 }
 
-/// Rewrites the whole database so that it can shrink. That changes no row, and so needs no fence.
+/// Rewrites a new database so that it can shrink. That changes no row, and so needs no fence.
 pub(crate) fn make_shrinkable(session: &Session) -> Result<()> {
+    if pages(session)?.can_shrink {
+        return Ok(());
+    }
     session.execute_batch("PRAGMA auto_vacuum = INCREMENTAL; VACUUM")
 }
 
 pub(crate) fn shrink(session: &Session) -> Result<()> {
     session.execute_batch(&format!("PRAGMA incremental_vacuum({STEP})"))
-}
-
-/// Occupies some of the `free` pages. SQL has no other way to reach them.
-pub(crate) fn fill(session: &Session, free: i64) -> Result<()> {
-    // Rows of a chunk's size keep the transactions of `collect` small.
-    let pages = free.clamp(1, 16);
-    let sql = "INSERT INTO chunks(content, start, data) \
-               VALUES (?1, (SELECT coalesce(max(start), 0) + 1 FROM chunks WHERE content = ?1), zeroblob(?2))";
-    let rows = vec![params![FILLER, pages * PAYLOAD].to_vec(); (free.min(STEP) / (pages + 1)).max(1) as usize];
-    session.execute_many(sql, &rows).map(drop)
-}
-
-/// Returns the content of an unfinished wipe.
-pub(crate) fn filler(session: &Session) -> Result<Option<i64>> {
-    let sql = "SELECT (SELECT content FROM chunks WHERE content = ?)";
-    value(session, sql, params![FILLER])
-}
-
-/// Leaves the filled pages to `collect`, which overwrites them with zeros.
-pub(crate) fn note_wiped(session: &Session, claim: i64) -> Result<()> {
-    release(session, filler(session)?.as_slice())?;
-    session.execute_batch(&format!("PRAGMA user_version = {claim}"))
 }

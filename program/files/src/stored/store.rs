@@ -15,7 +15,7 @@ pub const DATABASE: &str = "dqlitepy-files";
 /// How long a deleted entry stays. Its content stays only while a backup may need it (`retention.rs`).
 pub(crate) const KEEP_DELETED: Duration = Duration::from_secs(600);
 pub(crate) const FORMAT: i64 = 2;
-/// Format 1, which hosts of 0.4 can read.
+/// Format 1. A new database gets `MIGRATION` at once, and so has the same schema as a migrated one.
 const SCHEMA: &str = "
     CREATE TABLE state(
         format INTEGER, origin INTEGER, stamp INTEGER, writer INTEGER, claims INTEGER, head INTEGER, pruned INTEGER,
@@ -70,7 +70,7 @@ pub(crate) struct State {
     /// Deletions up to this id are forgotten.
     pub(crate) pruned: i64,
     pub(crate) is_settled: bool,
-    /// The database has format 2.
+    /// The database has format 2. Hosts read format 1 too, and a claim migrates it.
     pub(crate) is_mutable: bool,
 }
 
@@ -122,7 +122,7 @@ pub(crate) fn create(session: &mut Session) -> Result<()> {
     }
     session.run_transaction(|session| match format(session)? {
         Some(_) => Ok(()),
-        None => session.execute_batch(SCHEMA),
+        None => session.execute_batch(&[SCHEMA, MIGRATION].concat()),
     })
 }
 
@@ -157,11 +157,6 @@ pub fn is_in_use(session: &Session) -> Result<bool> {
 /// Returns which file the active host cannot store, and why, from a session on `DATABASE`.
 pub fn problem(session: &Session) -> Result<Option<String>> {
     value(session, "SELECT problem FROM state", &[])
-}
-
-/// Returns whether the files still have the format of 0.4, from a session on `DATABASE`.
-pub fn awaits_upgrade(session: &Session) -> Result<bool> {
-    value(session, "SELECT format = 1 AND is_settled FROM state", &[])
 }
 
 /// Returns the number of regular files and their bytes.
@@ -219,7 +214,7 @@ pub(crate) fn paths_containing(session: &Session, [first, second, third]: [&[u8]
     rows(session, sql, params![first, second, third], path_in)
 }
 
-/// Removes an entry without a record of its deletion, which would make a host of 0.4 delete the file.
+/// Removes an entry without a record of its deletion, so that the hosts keep the file.
 pub(crate) fn forget(session: &Session, path: &Path) -> Result<()> {
     let sql = "DELETE FROM entries WHERE path = ?";
     session.execute(sql, params![path.as_os_str().as_bytes()]).map(drop)

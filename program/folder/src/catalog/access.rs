@@ -5,7 +5,7 @@ use dqlitepy_base::failure::Result;
 
 use super::{Catalog, rows};
 
-/// `name` is that of a database, or a directory's path with a slash at its end. Triggers follow the changes of older hosts too.
+/// `name` is that of a database, or a directory's path with a slash at its end.
 pub(super) const SCHEMA: &str = "
     CREATE TABLE access(
         name TEXT PRIMARY KEY, mode INTEGER, uid INTEGER, gid INTEGER, parent_uid INTEGER, parent_gid INTEGER,

@@ -5,7 +5,6 @@ use dqlitepy_base::failure::Result;
 
 use super::access::{self, Access, Occasion};
 use super::log::has_changed_directories;
-use super::owners::{self, Owner};
 use super::{CATALOG, Catalog, delete, find, new_name, publish, rows};
 use crate::machine::{Edit, Place};
 
@@ -68,9 +67,8 @@ pub(crate) struct Commit<'a> {
     pub(crate) places: Vec<&'a Place>,
     pub(crate) seen: i64,
     pub(crate) uploaded: Option<&'a Uploaded>,
-    /// The permissions and the owner of a new database.
+    /// The permissions of a new database.
     pub(crate) mode: Option<u32>,
-    pub(crate) owner: Option<Owner>,
     /// That of the database which the last place gets.
     pub(crate) access: Option<Access>,
     /// The deleted database was overwritten as a file.
@@ -222,7 +220,6 @@ fn apply(session: &Session, commit: &Commit<'_>, edit: &Edit, fresh: &str) -> dq
                 "INSERT INTO databases(name, path, state) VALUES (?, ?, 'live')",
                 params![fresh, path],
             )?;
-            owners::record(session, fresh, commit.owner)?;
             if let Some(mode) = commit.mode {
                 session.execute("INSERT INTO details(name, mode) VALUES (?, ?)", params![fresh, mode])?;
             }
@@ -234,7 +231,6 @@ fn apply(session: &Session, commit: &Commit<'_>, edit: &Edit, fresh: &str) -> dq
         } => {
             if let Some(new) = commit.uploaded {
                 publish(session, &new.name, path, Some(&new.hash))?;
-                owners::record(session, &new.name, commit.owner)?;
                 let (digest, is_installed) = ((!is_used).then_some(&new.digest), *is_installed || new.is_installed);
                 let details = params![new.name, new.mode, digest, path, new.stamp, new.hash, is_installed];
                 session.execute("INSERT INTO details VALUES (?, ?, ?, ?, ?, ?, ?)", details)?;

@@ -1,6 +1,6 @@
 //! The catalog's log of changed paths, from which each host learns what it has to look at.
 //!
-//! Triggers write it, so it also has the changes of hosts that run 0.3.
+//! Triggers write it, so it also has the changes that sessions make.
 
 use std::time::Duration;
 

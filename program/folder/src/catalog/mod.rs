@@ -95,7 +95,7 @@ impl Catalog {
         Ok(catalog)
     }
 
-    /// Adds the tables that earlier releases lack. Those ignore them, so the format stays the same.
+    /// Adds the tables that a new catalog, or one of an earlier release, lacks.
     pub(crate) fn extend(&self) -> Result<()> {
         let sql = "SELECT name FROM sqlite_schema WHERE type = 'table'";
         self.write(|session| {

@@ -1,29 +1,13 @@
-//! Keeps the owners of databases that were created on a mount, for and from hosts that run 0.4. Those do not know `access`.
+//! Reads the table `owners`, which has the only record of the owners of databases that 0.4 has created on a mount.
 
-use dqlitepy::{Connection as Session, OptionalExtension, params};
+use dqlitepy::{OptionalExtension, params};
 use dqlitepy_base::failure::Result;
 
 use super::Catalog;
 
-/// The numbers of a user and a group.
-pub(crate) type Owner = (u32, u32);
-
-/// The first owner creates the table. Hosts without a mount ignore it.
-const SCHEMA: [&str; 2] = [
-    "CREATE TABLE IF NOT EXISTS owners(name TEXT PRIMARY KEY, uid INTEGER, gid INTEGER)",
-    "CREATE TRIGGER IF NOT EXISTS remove_owner AFTER DELETE ON databases BEGIN DELETE FROM owners WHERE name = old.name; END",
-];
-
-pub(super) fn record(session: &Session, name: &str, owner: Option<Owner>) -> dqlitepy::Result<()> {
-    if let Some((user, group)) = owner {
-        SCHEMA.iter().try_for_each(|sql| session.execute(sql, &[]).map(drop))?;
-        session.execute("REPLACE INTO owners VALUES (?, ?, ?)", params![name, user, group])?;
-    }
-    Ok(())
-}
-
 impl Catalog {
-    pub(crate) fn owner(&self, name: &str) -> Result<Option<Owner>> {
+    /// Returns the numbers of the user and the group.
+    pub(crate) fn owner(&self, name: &str) -> Result<Option<(u32, u32)>> {
         self.read(|session| {
             let sql = "SELECT count(*) > 0 FROM sqlite_schema WHERE name = 'owners'";
             let has_table: bool = session.query_row(sql, &[], |row| row.get(0))?;

@@ -125,15 +125,13 @@ pub(super) fn start(
         import_from: options.import_from.as_deref(),
         keep_cluster: options.keep_cluster,
     };
-    let asking = member.clone();
     let files = Arc::new(Files::start(
         &host,
         &server.node,
         selection,
         folder.databases(),
         &first_start,
-        Box::new(move || member.member_without_ordered_files()),
-        Arc::new(move |leader| asking.term_without_backups(leader)),
+        Arc::new(move |leader| member.term_without_backups(leader)),
     )?);
     folder.set_barrier(files.barrier());
     let measured = Arc::downgrade(&files);

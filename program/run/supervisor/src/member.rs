@@ -79,25 +79,14 @@ impl Member {
             .any(|it| it.address == self.address && it.role == Role::Voter))
     }
 
-    /// Returns the address of a member that answers and does not know leases.
-    pub(super) fn older_member(&self) -> Result<Option<String>> {
+    /// Returns the address of a member that answers and does not know leases, as one of go-dqlite.
+    pub(super) fn member_without_leases(&self) -> Result<Option<String>> {
         let client = self.client(PATIENCE)?;
         let mut addresses = client.members()?.into_iter().map(|member| member.address);
         Ok(addresses.find(|address| client.status(address).is_ok_and(|status| status["leases"] != true)))
     }
 
-    /// Returns the address of a member that does not answer, or does not know the files' format 2.
-    pub(super) fn member_without_ordered_files(&self) -> Result<Option<String>> {
-        let client = self.client(PATIENCE)?;
-        let mut addresses = client.members()?.into_iter().map(|member| member.address);
-        Ok(addresses.find(|address| {
-            !client
-                .status(address)
-                .is_ok_and(|status| status["ordered_files"] == true)
-        }))
-    }
-
-    /// Returns the leader's term if no backup has lately read the folder. A leader before 0.6 does not tell.
+    /// Returns the leader's term if no backup has lately read the folder.
     pub(super) fn term_without_backups(&self, leader: &str) -> Option<u64> {
         let status = self.client(PATIENCE).ok()?.status(leader).ok()?;
         let has_none = status["leader"] == status["id"] && status["storage"]["folder_backups"] == "none";

@@ -30,12 +30,14 @@ pub(super) fn agree(member: &Member, options: &InstanceOptions) -> Result<()> {
         // An `activate` that was killed has left its request. One that still runs repeats it.
         (true, true) => return leases.withdraw(&member.address).map(drop),
         (false, true) => {
-            return match member.older_member()? {
+            return match member.member_without_leases()? {
                 None => leases.create(Right::Run),
-                // This node keeps running, so the others can be upgraded one by one.
-                Some(older) => Err(Failure {
+                // This node keeps running, so the others can be replaced one by one.
+                Some(other) => Err(Failure {
                     cause: Cause::Retry,
-                    message: format!("--one-instance needs 0.4 on all members. What to do: upgrade {older}"),
+                    message: format!(
+                        "--one-instance needs dqlitepy on all members. What to do: replace go-dqlite on {other}"
+                    ),
                 }),
             };
         }

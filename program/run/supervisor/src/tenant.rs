@@ -168,21 +168,16 @@ impl Tenant {
         }))
     }
 
-    /// Takes the leadership before the program starts, if a later transfer could end its transactions. A leader before 0.6 hardly
-    /// waits for them. With a distant leader, the first ones need so many round trips that they outlast its wait.
+    /// Takes the leadership before the program starts, if the leader is distant. The program's first transactions would need so
+    /// many round trips that they outlast the wait of a later transfer.
     ///
     /// The start is delayed only for a limited time, since this node may be unable to lead.
     pub(super) fn lead_early(&self, must_end: impl Fn() -> bool) {
         let began = Instant::now();
-        let is_old = (self.leases.check_handover()).is_err_and(|failure| failure.cause == Cause::OldLeader);
-        let is_distant = began.elapsed() >= DISTANT && self.is_leader_distant();
-        if !is_old && !is_distant {
+        if !self.is_leader_distant() {
             return;
         }
-        let is_pending = || {
-            (is_old && self.leases.check_handover().is_err())
-                || (is_distant && self.member.could_take_leadership().unwrap_or(true))
-        };
+        let is_pending = || self.member.could_take_leadership().unwrap_or(true);
         self.member.want_leadership(true);
         while !must_end() && began.elapsed() < LONGEST_TRANSFER && is_pending() {
             std::thread::sleep(RETRY);
@@ -190,11 +185,11 @@ impl Tenant {
         self.member.want_leadership(false);
     }
 
-    /// Asks again, because a new connection or a busy processor can delay a single answer.
+    /// Asks several times, because a new connection or a busy processor can delay a single answer.
     fn is_leader_distant(&self) -> bool {
-        (0..2).all(|_| {
+        (0..3).all(|_| {
             let began = Instant::now();
-            let _ = self.leases.check_handover();
+            let _ = self.leases.exist();
             began.elapsed() >= DISTANT
         })
     }

@@ -83,13 +83,7 @@ impl Cluster {
             import_from: Some(host),
             keep_cluster: false,
         };
-        Files::join(
-            self.replica(host),
-            &first_start,
-            Box::new(|| Ok(None)),
-            Arc::new(|_| None),
-        )
-        .unwrap()
+        Files::join(self.replica(host), &first_start, Arc::new(|_| None)).unwrap()
     }
 
     /// Gives a host the lease, and returns its fence.
