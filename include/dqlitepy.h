@@ -862,6 +862,8 @@ int dqlitepy_rows_close(dqlitepy_handle rows);
  * If the callback or the commit returns DQLITEPY_TRANSACTION_LOST, the transaction runs again: ten times at most, and only until
  * the session's timeout has passed. It is not repeated if dqlitepy_session_interrupt, an operator or a limit has ended it.
  *
+ * Prefer dqlitepy_session_run_exclusive, which is also safe if threads share the session.
+ *
  * @param session a session without a transaction. Statements of other threads would become a part of this one, and be
  *   rolled back with it. If threads share the session, use dqlitepy_session_run_exclusive
  * @param callback runs the statements
@@ -1062,6 +1064,8 @@ int dqlitepy_handle_sqlite_code(dqlitepy_handle handle);
  * Opening a session or a pager counts, but calls on those do not. Like dqlitepy_last_error, it also returns the warning of a
  * start.
  *
+ * Prefer dqlitepy_handle_last_error, which takes a handle of any type.
+ *
  * @param handle the node
  * @note Does not block.
  * @return a copy, which the caller frees with dqlitepy_free; NULL if no call has failed yet or the handle is not a node
@@ -1071,6 +1075,8 @@ char *dqlitepy_node_last_error(dqlitepy_handle handle);
 
 /**
  * Returns the code of the last failed call on this node handle.
+ *
+ * Prefer dqlitepy_handle_error_code, which takes a handle of any type.
  *
  * @param handle the node
  * @note Does not block.
@@ -1082,6 +1088,8 @@ int dqlitepy_node_error_code(dqlitepy_handle handle);
 /**
  * Returns SQLite's extended result code of the last failed call on this node handle, such as 2067 for a UNIQUE constraint.
  *
+ * Prefer dqlitepy_handle_sqlite_code, which takes a handle of any type.
+ *
  * @param handle the node
  * @note Does not block.
  * @return the code; 0 if the error did not come from SQLite, no call has failed yet, or the handle is not a node
@@ -1092,6 +1100,8 @@ int dqlitepy_node_sqlite_code(dqlitepy_handle handle);
 /**
  * Returns the message of the last failed call on this client handle. It does not matter which thread made the call.
  *
+ * Prefer dqlitepy_handle_last_error, which takes a handle of any type.
+ *
  * @param handle the client
  * @note Does not block.
  * @return a copy, which the caller frees with dqlitepy_free; NULL if no call has failed yet or the handle is not a client
@@ -1101,6 +1111,8 @@ char *dqlitepy_client_last_error(dqlitepy_handle handle);
 
 /**
  * Returns the code of the last failed call on this client handle.
+ *
+ * Prefer dqlitepy_handle_error_code, which takes a handle of any type.
  *
  * @param handle the client
  * @note Does not block.
@@ -1435,7 +1447,7 @@ int dqlitepy_session_set_deferred_prepare(dqlitepy_handle session, int deferred)
  * Chooses which statements of a session run without foreign keys, so that a migration keeps the rows that refer to a table.
  *
  * The mode applies from the next call, also inside a transaction, and outlasts a change of the leader. When
- * DQLITEPY_FOREIGN_KEYS_OFF ends, the session has the foreign keys that its PRAGMAs have set. A leader before 0.6 cannot switch
+ * DQLITEPY_FOREIGN_KEYS_OFF ends, the session has the foreign keys that its PRAGMAs have set. A leader of go-dqlite cannot switch
  * them inside a transaction. There, a DROP TABLE that has to keep other rows and would change them fails with DQLITEPY_SQL + 19.
  * See docs/using/sql.md.
  *
@@ -1486,6 +1498,8 @@ int dqlitepy_session_leader(dqlitepy_handle session, char **address_out);
  * Returns the error message of the session's last failed call. Calls on the session's statements and rows count too. It does not
  * matter which thread made the call.
  *
+ * Prefer dqlitepy_handle_last_error, which takes a handle of any type.
+ *
  * @param session the session
  * @note Does not block.
  * @return a copy, which the caller frees with dqlitepy_free; NULL if no call has failed yet or the handle is not a
@@ -1496,6 +1510,8 @@ char *dqlitepy_session_last_error(dqlitepy_handle session);
 
 /**
  * Returns the code of the session's last failed call.
+ *
+ * Prefer dqlitepy_handle_error_code, which takes a handle of any type.
  *
  * @param session the session
  * @note Does not block.
@@ -1508,6 +1524,8 @@ int dqlitepy_session_error_code(dqlitepy_handle session);
 /**
  * Returns SQLite's extended result code of the session's last failed call, such as 2067 for a UNIQUE constraint.
  *
+ * Prefer dqlitepy_handle_sqlite_code, which takes a handle of any type.
+ *
  * @param session the session
  * @note Does not block.
  * @return the code; 0 if the error did not come from SQLite, no call has failed yet, or the handle is not a session
@@ -1519,7 +1537,7 @@ int dqlitepy_session_sqlite_code(dqlitepy_handle session);
  * Restricts what the session's SQL may do, including statements that are already prepared. See docs/using/restrictions.md.
  *
  * The nodes enforce the restriction, and neither SQL nor a later call can loosen it. The session opens a new connection. If that
- * fails, the session is restricted all the same, and each later call tries again. A leader before 0.6 gets none of its statements.
+ * fails, the session is restricted all the same, and each later call tries again. A leader of go-dqlite gets none of its statements.
  *
  * @param session a session without a transaction, unread rows, temporary objects or a lease
  * @param restriction DQLITEPY_RESTRICT_OWN_DATABASE or DQLITEPY_RESTRICT_READ_ONLY
@@ -1536,7 +1554,7 @@ int dqlitepy_session_restrict(dqlitepy_handle session,
  * Lets the leader roll the session's transaction back if it holds the write lock and sends nothing for this long.
  *
  * That frees the lock even if this process is frozen. The leader checks once a second, and the session's next statement fails with
- * the reason. The session's next call opens a new connection. Leaders before 0.7 do not enforce the timeout.
+ * the reason. The session's next call opens a new connection. go-dqlite does not enforce the timeout.
  *
  * @param session a session without a transaction, unread rows or temporary objects
  * @param msecs milliseconds, at most 16777215; 0 (default): no limit
@@ -1567,7 +1585,7 @@ int dqlitepy_session_prepare_unchecked(dqlitepy_handle session,
  * Runs statements with their bound values as one transaction: all or none, and exactly once across a failover.
  *
  * The transaction need not wait until earlier commits are durable, and takes one round trip for up to 64 KiB of statements and of
- * results. With DDL, a PRAGMA, a savepoint or a leader before 0.9, the statements are sent one by one. A list that only reads takes no
+ * results. With DDL, a PRAGMA, a savepoint or a leader of go-dqlite, the statements are sent one by one. A list that only reads takes no
  * write lock. The limit of dqlitepy_session_set_max_result applies to all results together.
  *
  * @param session a session without a transaction. It has none afterwards either
@@ -1591,7 +1609,7 @@ int dqlitepy_session_run_whole(dqlitepy_handle session,
  * Lets BEGIN IMMEDIATE take the write lock before earlier commits are durable, so that transactions share their replication.
  *
  * A write's count and rowid are then final only when COMMIT has succeeded. A host that is cut off can lose more open transactions,
- * and the lock no longer implies that another process sees all earlier commits. Leaders before 0.9 make the session wait as usual.
+ * and the lock no longer implies that another process sees all earlier commits. Leaders of go-dqlite make the session wait as usual.
  *
  * @param session the session
  * @param is_on 0 switches it off, which is the default unless the environment variable DQLITEPY_PIPELINED_COMMITS says yes
@@ -1992,7 +2010,7 @@ int dqlitepy_session_set_column_info(dqlitepy_handle session,
  * @param column_out has its `size` set, and receives strings that are valid until the rows are closed
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND, DQLITEPY_INVALID or DQLITEPY_MISUSE (dqlitepy_session_set_column_info was not called,
- *   or the leader is older than 0.5)
+ *   or the leader runs go-dqlite)
  * @since 0.5.0
  */
 int dqlitepy_rows_column_info(dqlitepy_handle rows,
@@ -2006,7 +2024,7 @@ int dqlitepy_rows_column_info(dqlitepy_handle rows,
  * @param columns_out receives the number of columns for dqlitepy_statement_column_info; may be NULL
  * @param read_only_out receives 1 if the statement only reads, and 0 if it may write or controls a transaction; may be NULL
  * @note Blocks for one round trip to the leader, and for the session's timeout at most.
- * @return as dqlitepy_session_prepare; DQLITEPY_MISUSE also if the leader is older than 0.5
+ * @return as dqlitepy_session_prepare; DQLITEPY_MISUSE also if the leader runs go-dqlite
  * @since 0.5.0
  */
 int dqlitepy_statement_describe(dqlitepy_handle statement,
@@ -2060,8 +2078,8 @@ int dqlitepy_lease_open(dqlitepy_handle session,
  * @note Blocks for `wait_ms`, also without a leader. The last attempt may take 1 s to reach the leader and 2 s to commit; with a
  *   `wait_ms` of 0, 5 s and 10 s. The timeout limits both. dqlitepy_lease_close ends the wait, and so does
  *   the stop of the session's node.
- * @return DQLITEPY_OK (also if another holder remains), DQLITEPY_FULL (the cluster has 4096 leases), DQLITEPY_MISUSE (the leader is
- *   older than 0.5), or as dqlitepy_session_exec. After any failure the handle is not the holder, and the call may be repeated
+ * @return DQLITEPY_OK (also if another holder remains), DQLITEPY_FULL (the cluster has 4096 leases), DQLITEPY_MISUSE (the leader runs
+ *   go-dqlite), or as dqlitepy_session_exec. After any failure the handle is not the holder, and the call may be repeated
  * @since 0.5.0
  */
 int dqlitepy_lease_acquire(dqlitepy_handle lease,
@@ -2124,7 +2142,7 @@ int dqlitepy_lease_close(dqlitepy_handle lease);
  * open transaction, the leader ends that with DQLITEPY_TRANSACTION_LOST.
  *
  * The fence outlasts the lease's handle, so call this again after a new grant. One lease can fence many sessions, on any databases
- * of its cluster. While the leader is older than 0.5, their statements fail with DQLITEPY_MISUSE.
+ * of its cluster. While the leader runs go-dqlite, their statements fail with DQLITEPY_MISUSE.
  *
  * @param session a session without an open transaction
  * @param lease a lease that was acquired, or 0 to remove the fence
@@ -2226,7 +2244,7 @@ int dqlitepy_statement_run(dqlitepy_handle statement, dqlitepy_handle *rows_out)
  * @param has_id_out receives 1 if the statement is an INSERT that has changed rows, and otherwise 0; may be NULL
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, the error that has ended the rows, or DQLITEPY_MISUSE (rows are still
- *   arriving, another function has returned them, or a statement with RETURNING ran on a leader before 0.6)
+ *   arriving, another function has returned them, or a statement with RETURNING ran on a leader of go-dqlite)
  * @since 0.6.0
  */
 int dqlitepy_rows_changes(dqlitepy_handle rows,
@@ -2236,6 +2254,8 @@ int dqlitepy_rows_changes(dqlitepy_handle rows,
 
 /**
  * Prepares a write for dqlitepy_session_exec_writes without asking the leader. Its run reports the errors in its text.
+ *
+ * Prefer dqlitepy_session_prepare_unchecked, unless you need to know whether the text is such a write.
  *
  * @param session the session
  * @param sql as for dqlitepy_session_exec
@@ -2254,7 +2274,7 @@ int dqlitepy_session_prepare_write(dqlitepy_handle session,
 /**
  * Runs writes with their bound values in the open transaction, and stops at the first error.
  *
- * The effect is that of dqlitepy_statement_exec for each, but 64 KiB of them share one round trip if the leader has 0.7 or later.
+ * The effect is that of dqlitepy_statement_exec for each, but 64 KiB of them share one round trip unless the leader runs go-dqlite.
  *
  * @param session the session
  * @param statements `count` different statements of dqlitepy_session_prepare_write on this session
@@ -2863,6 +2883,8 @@ int dqlitepy_node_query(dqlitepy_handle handle,
  * With a host name the node listens on all addresses that the name has on this host. Connections to the advertised address must
  * reach this listener. Joining a cluster fails while another node answers at the advertised address.
  *
+ * Prefer dqlitepy_node_set_option with the key "bind".
+ *
  * @param handle a node that is not running
  * @param address NUL-terminated UTF-8 "host:port"; port 0 means the port of the node's address
  * @note Does not block.
@@ -2878,6 +2900,8 @@ int dqlitepy_node_set_bind_address(dqlitepy_handle handle,
  * If moving the files aside would lose log entries and the cluster has no other voter, the start fails regardless of this
  * setting. A write that a crash left incomplete does not count as damage.
  *
+ * Prefer dqlitepy_node_set_option with the key "auto_recovery".
+ *
  * @param handle a node that is not running
  * @param enabled 0 to disable, any other value to enable
  * @note Does not block.
@@ -2890,6 +2914,8 @@ int dqlitepy_node_set_auto_recovery(dqlitepy_handle handle,
 /**
  * Sets the busy timeout: how long a write on this node waits for another connection's transaction to end.
  *
+ * Prefer dqlitepy_node_set_option with the key "busy_timeout_ms".
+ *
  * @param handle a node that is not running
  * @param msecs milliseconds (default: 5000); 0: a write does not wait
  * @note Does not block.
@@ -2900,6 +2926,8 @@ int dqlitepy_node_set_busy_timeout(dqlitepy_handle handle, unsigned int msecs);
 
 /**
  * Sets whether snapshots are compressed with LZ4 (default: 1).
+ *
+ * Prefer dqlitepy_node_set_option with the key "snapshot_compression".
  *
  * @param handle a node that is not running
  * @param enabled 0 to disable, any other value to enable
@@ -2915,6 +2943,8 @@ int dqlitepy_node_set_snapshot_compression(dqlitepy_handle handle, int enabled);
  *
  * Use the same value on every member. A partitioned leader keeps answering reads until its own election timeout expires. If
  * another member's timeout were shorter, a new leader could be elected earlier, and those reads could be stale.
+ *
+ * Prefer dqlitepy_node_set_option with the key "network_latency_ms".
  *
  * @param handle a node that is not running
  * @param ms milliseconds, 1 to 3600000. Without this call, elections begin after 3 s and heartbeats come every 0.5 s
@@ -3179,6 +3209,8 @@ int dqlitepy_node_set_timeout(dqlitepy_handle handle, unsigned int msecs);
 /**
  * Sets the timeout for starting the node. It applies to later starts.
  *
+ * Before the start, prefer dqlitepy_node_set_option with the key "start_timeout_ms".
+ *
  * @param handle the node
  * @param msecs milliseconds; 0: the value of dqlitepy_set_default_timeout (default: 30000)
  * @note Does not block.
@@ -3189,6 +3221,8 @@ int dqlitepy_node_set_start_timeout(dqlitepy_handle handle, unsigned int msecs);
 
 /**
  * Sets the timeout for stopping the node, or for destroying it while it runs. It applies to later calls.
+ *
+ * Before the start, prefer dqlitepy_node_set_option with the key "stop_timeout_ms".
  *
  * @param handle the node
  * @param msecs milliseconds; 0: the value of dqlitepy_set_default_timeout (default: 30000)
@@ -3204,6 +3238,8 @@ int dqlitepy_node_set_stop_timeout(dqlitepy_handle handle, unsigned int msecs);
  * The cluster works while more than half of its voters are reachable, so odd numbers from 3 on are best: 2 voters
  * tolerate no failure, 3 or 4 tolerate one, and 5 tolerate two. The log warns once about an even number.
  *
+ * Prefer dqlitepy_node_set_option with the key "voters".
+ *
  * @param handle a node that is not running
  * @param voters 1 or more (default: 3)
  * @note Does not block.
@@ -3215,6 +3251,8 @@ int dqlitepy_node_set_voters(dqlitepy_handle handle, unsigned int voters);
 /**
  * Sets the cluster's number of stand-bys: non-voting members that replicate the databases and can replace a failed voter.
  * Further members are spares, which hold no data. Use the same number on every member.
+ *
+ * Prefer dqlitepy_node_set_option with the key "standbys".
  *
  * @param handle a node that is not running
  * @param standbys the number (default: 3)
@@ -3229,6 +3267,8 @@ int dqlitepy_node_set_standbys(dqlitepy_handle handle,
  * Sets the failure domain of the node. Nodes that can fail together, in one rack for example, have the same number. The leader
  * spreads voters and stand-bys (non-voting replicas) over the domains.
  *
+ * Prefer dqlitepy_node_set_option with the key "failure_domain".
+ *
  * @param handle a node that is not running
  * @param domain any number (default: 0)
  * @note Does not block.
@@ -3241,6 +3281,8 @@ int dqlitepy_node_set_failure_domain(dqlitepy_handle handle,
 /**
  * Sets the node's initial weight. When the leader assigns roles, it promotes the suitable node with the lowest weight and
  * demotes the one with the highest. dqlitepy_client_set_weight overrides the weight until the node stops.
+ *
+ * Before the start, prefer dqlitepy_node_set_option with the key "weight".
  *
  * @param handle a node that is not running
  * @param weight any number (default: 0)
@@ -3262,6 +3304,8 @@ int dqlitepy_node_set_weight(dqlitepy_handle handle,
  * With DQLITEPY_BOOTSTRAP_UNANIMOUS, it waits for the other nodes. When you set up a new cluster in this mode, starting the
  * first node therefore blocks until all other listed nodes are starting too.
  *
+ * Prefer dqlitepy_node_set_option with the key "bootstrap".
+ *
  * @param handle a node that is not running
  * @param mode DQLITEPY_BOOTSTRAP_AUTO (default), DQLITEPY_BOOTSTRAP_UNANIMOUS, DQLITEPY_BOOTSTRAP_NEVER, or, on one node
  *   only, DQLITEPY_BOOTSTRAP_FORCE
@@ -3278,6 +3322,8 @@ int dqlitepy_node_set_bootstrap(dqlitepy_handle handle,
  *
  * An empty node then joins only that cluster and never creates one. If the data directory belongs to another cluster, starting
  * the node fails with DQLITEPY_INVALID. dqlitepy_node_recover gives a cluster a new id.
+ *
+ * Prefer dqlitepy_node_set_option with the key "cluster_id".
  *
  * @param handle a node that is not running
  * @param cluster_id NUL-terminated, 32 hexadecimal digits, as dqlitepy_node_state and dqlitepy_client_status return them
@@ -3304,6 +3350,8 @@ int dqlitepy_node_set_cluster_id(dqlitepy_handle handle,
  * databases' size, clamped to between 32 and 256 MB. A lagging member catches up from the log if all entries that it lacks were
  * kept. Otherwise it fetches the database pages that differ from its own.
  *
+ * Prefer dqlitepy_node_set_option with the key "snapshot_params".
+ *
  * @param handle a node that is not running
  * @param threshold log entries between two snapshots, 1 or more
  * @param trailing how many log entries to keep after a snapshot has covered them: at least 4, and at least `threshold`
@@ -3321,6 +3369,8 @@ int dqlitepy_node_set_snapshot_params(dqlitepy_handle handle,
 /**
  * Sets the block size for writing the Raft log to disk. Each write is padded to a multiple of this size.
  *
+ * Prefer dqlitepy_node_set_option with the key "block_size".
+ *
  * @param handle a node that is not running
  * @param bytes a power of 2 from 512 to 262144 (default: what suits the file system)
  * @note Does not block.
@@ -3335,6 +3385,8 @@ int dqlitepy_node_set_block_size(dqlitepy_handle handle, unsigned int bytes);
  * Running on the caller's thread saves two thread switches, about half the time of a short statement. However, the whole node
  * stalls if that thread is suspended during the statement. With 0, every statement runs on the node's own threads. Use 0 if the
  * application, a sampling profiler or a debugger suspends individual threads.
+ *
+ * Prefer dqlitepy_node_set_option with the key "caller_threads".
  *
  * @param handle a node that is not running
  * @param enabled 0 to disable, any other value to enable
@@ -3357,6 +3409,8 @@ int dqlitepy_node_set_caller_threads(dqlitepy_handle handle,
  *
  * Set a limit below the cgroup's if the application that embeds the node needs more than about 30 MiB for itself.
  *
+ * Prefer dqlitepy_node_set_option with the key "memory_limit_mb".
+ *
  * @param handle a node that is not running
  * @param bytes at least 16 MiB; 0 (default): the limit of the process's cgroup, if it has one; ULLONG_MAX: no limit
  * @note Does not block.
@@ -3369,10 +3423,12 @@ int dqlitepy_node_set_memory_limit(dqlitepy_handle handle,
 /**
  * Sets where the node keeps its databases: in memory, or in a file of its data directory.
  *
- * Starting the node converts a data directory that uses the other mode. Members of one cluster may use different modes. Neither
- * go-dqlite nor libdqlitepy 0.2 can open a data directory that uses DQLITEPY_STORAGE_FILE. If the node already runs in this
+ * Starting the node converts a data directory that uses the other mode. Members of one cluster may use different modes.
+ * go-dqlite cannot open a data directory that uses DQLITEPY_STORAGE_FILE. If the node already runs in this
  * process in the other mode, dqlitepy_node_start fails with DQLITEPY_INVALID. With DQLITEPY_STORAGE_DEFAULT, the handle shares
  * the running node, whichever mode that node uses.
+ *
+ * Prefer dqlitepy_node_set_option with the key "storage".
  *
  * @param handle a node that is not running
  * @param mode DQLITEPY_STORAGE_DEFAULT, DQLITEPY_STORAGE_MEMORY or DQLITEPY_STORAGE_FILE
@@ -3469,6 +3525,8 @@ int dqlitepy_node_add_linked_extension(dqlitepy_handle handle,
  * Sets whether restricted sessions, and clients whose certificate allows only reading, can use the node's extensions (default: 0).
  * An extension's functions may read or write files, whoever calls them.
  *
+ * Prefer dqlitepy_node_set_option with the key "reader_extensions".
+ *
  * @param handle a node that is not running
  * @param enabled 0 to disable, any other value to enable
  * @note Does not block.
@@ -3498,6 +3556,8 @@ int dqlitepy_node_set_leader_priority(dqlitepy_handle handle,
  *
  * By default, a leader of normal priority hands over to a voter whose host has made nearly all commits for 30 s, through the SQLite
  * extension. This setting does not affect elections, priorities or dqlitepy_client_transfer.
+ *
+ * Before the start, prefer dqlitepy_node_set_option with the key "sticky_leader".
  *
  * @param handle a node that is not running
  * @param enabled not 0: as the leader, this node does not hand over for that reason; default: 0
@@ -3623,8 +3683,7 @@ int dqlitepy_client_set_weight(dqlitepy_handle handle,
  *
  * The result is a JSON object such as `{"failure_domain": 0, "weight": 0, "id": 1, "leader": 1, "term": 2, "last_index": 30,
  * "applied_index": 30, "version": "0.3.0", "databases": [{"name": "app.db", "bytes": 8192}]}`. `leader` is the id of the leader
- * that the node knows, or 0. If the node runs go-dqlite or a build of libdqlitepy 0.2 that does not support this request, all
- * fields except `failure_domain` and `weight` are null.
+ * that the node knows, or 0. If the node runs go-dqlite, all fields except `failure_domain` and `weight` are null.
  *
  * The object also has `cluster_id`; `tls`, which is "off", "optional" (the node accepts connections without TLS, too) or
  * "required"; and `certificate_expiry` in seconds since 1970. Each is null if the node does not report it.
@@ -3635,7 +3694,7 @@ int dqlitepy_client_set_weight(dqlitepy_handle handle,
  * is that of the file, and null for a linked extension.
  *
  * Since 0.3, each database also has a `version`, which is a Raft log index. The node has applied no change to the database after
- * that index. The field is null if the node runs libdqlitepy 0.2.
+ * that index.
  *
  * Since 0.3, `recovered_from` lists the ids of the clusters that the node's cluster was recovered from, newest first.
  * Since 0.8.0, `recovered_at` has the last log index that it got from each of them, or null where the node does not know that.
@@ -3646,7 +3705,7 @@ int dqlitepy_client_set_weight(dqlitepy_handle handle,
  * from any one of them.
  *
  * Since 0.3, each database has a `checksum`, a string of 16 hexadecimal digits, and `storage` describes the node's pages. Both
- * are null if the node runs go-dqlite or libdqlitepy 0.2. `storage` has these members:
+ * are null if the node runs go-dqlite. `storage` has these members:
  *
  * - `mode`: "memory" or "file".
  * - `packed_log`: true if the node's log is packed. Since 0.8.0.
@@ -3672,14 +3731,17 @@ int dqlitepy_client_set_weight(dqlitepy_handle handle,
  *
  * Since 0.9.0, `awaits_hosts` is true while a node that has run alone waits for the hosts before it in its list.
  *
- * Since 0.8.0, `setup` is null for an older node, or has these members:
+ * Since 0.10.0, `incompatible` is null, or says why this library does not work with the node's release. The other fields of such
+ * a node may be null.
+ *
+ * Since 0.8.0, `setup` is null for go-dqlite, or has these members:
  *
  * - `voters` and `cluster`: the configured number of voters and list of addresses.
  * - `valid_from` and `valid_until`: the life of the first certificate to expire in the node's chain, in seconds since 1970. Both
  *   are null without TLS.
  * - `problem`: null, or why the node's files or another member's certificate would make its next start fail.
  * - `checked_ms_ago`: the age of that result, or null if there is none. A call begins the next check, so repeat it for a newer one.
- * - `volatile`: true if the data directory is on tmpfs. Since 0.9.0, like `settings`.
+ * - `volatile`: true if the data directory is on tmpfs or overlayfs. Since 0.9.0, like `settings`.
  * - `settings`: the `key` and the `value` of each setting that members should share. `must_agree` is true if a difference can
  *   cost data or the service.
  *
@@ -3698,8 +3760,7 @@ int dqlitepy_client_status(dqlitepy_handle handle,
 /**
  * Like dqlitepy_client_status, but the check behind `setup.problem` also writes and syncs one block in the node's directory.
  *
- * The check runs in the background, so repeat the call until `setup.checked_ms_ago` is recent enough. A node before 0.9.0
- * writes nothing.
+ * The check runs in the background, so repeat the call until `setup.checked_ms_ago` is recent enough.
  *
  * @param handle the client
  * @param address NUL-terminated UTF-8 "host:port" of the node
@@ -3719,8 +3780,8 @@ int dqlitepy_client_check(dqlitepy_handle handle,
  * Lists the client sessions on all cluster members, and shows which ones hold or wait for a write lock.
  *
  * The result is a JSON object with two lists. `members` has objects such as `{"id": 1, "address": "10.0.0.1:9001", "leader":
- * true, "error": null}`. `error` says why a member's sessions are missing: it does not answer, or it runs go-dqlite or
- * libdqlitepy 0.2. `sessions` has objects such as `{"id": 4711, "member": "10.0.0.1:9001", "peer": "10.0.0.7:51234", "pid": 812,
+ * true, "error": null}`. `error` says why a member's sessions are missing: it does not answer, or it runs go-dqlite or an
+ * incompatible release. `sessions` has objects such as `{"id": 4711, "member": "10.0.0.1:9001", "peer": "10.0.0.7:51234", "pid": 812,
  * "program": "python3", "extension": false, "database": "app.db", "state": "idle_in_transaction", "connected_ms": 90000,
  * "state_ms": 12000, "transaction_ms": 12500, "write_lock_ms": 12500, "waits_for": null, "statement": null}`.
  * docs/operating/sessions.md explains the fields. With TLS the client needs a member's certificate.
@@ -3773,6 +3834,8 @@ int dqlitepy_client_cancel_statement(dqlitepy_handle handle,
  * The transaction is rolled back, and the client's next statement fails with the reason. Use the same timeout on every member,
  * because a transaction that writes is subject to the timeout of the current leader.
  *
+ * Before the start, prefer dqlitepy_node_set_option with the key "idle_transaction_timeout_ms".
+ *
  * @param handle a node that is not running
  * @param msecs milliseconds; 0 (default): transactions may stay idle for any time
  * @note Does not block.
@@ -3787,6 +3850,8 @@ int dqlitepy_node_set_idle_transaction_timeout(dqlitepy_handle handle,
  * wait for the write lock and its commit.
  *
  * The warning omits bound parameters, and replaces each string in single quotes, blob and number in the SQL with `?`.
+ *
+ * Before the start, prefer dqlitepy_node_set_option with the key "slow_statement_ms".
  *
  * @param handle a node that is not running
  * @param msecs milliseconds; 0 (default): no statement is logged
@@ -3812,7 +3877,7 @@ int dqlitepy_node_set_slow_statement_threshold(dqlitepy_handle handle,
  * @param progress reports progress in bytes; may be NULL
  * @param data passed to `progress`
  * @note Blocks without an overall timeout, but fails if no data arrives within the session's timeout. A leader that runs go-dqlite
- *   or some builds of libdqlitepy 0.2 can send at most 2 GiB. Such a leader also needs extra memory equal to the database's size.
+ *   can send at most 2 GiB. Such a leader also needs extra memory equal to the database's size.
  * @return DQLITEPY_OK, DQLITEPY_INVALID (path), DQLITEPY_NOTFOUND, DQLITEPY_MISUSE, DQLITEPY_NOLEADER,
  *   DQLITEPY_SHUTDOWN, DQLITEPY_TIMEOUT, DQLITEPY_RETRY, DQLITEPY_INTERRUPTED (by `progress` or
  *   dqlitepy_session_interrupt), DQLITEPY_SQL + SQLite's code, or DQLITEPY_INTERNAL (a full disk, for example)
@@ -3835,7 +3900,7 @@ int dqlitepy_session_dump(dqlitepy_handle session,
  * A file of any size can be restored into a database without tables. A database with tables is replaced in one commit, which may
  * exceed neither the leader's memory limit nor 480 MiB. These two limits do not apply if every member stores its databases on
  * disk (DQLITEPY_STORAGE_FILE). A file that would exceed a member's memory limit is refused with DQLITEPY_SQL + 13 before
- * anything changes. If the leader runs go-dqlite or some builds of libdqlitepy 0.2, the file is restored row by row, with the
+ * anything changes. If the leader runs go-dqlite, the file is restored row by row, with the
  * restrictions of dqlitepy_session_load_file. Such a restore is atomic only if the old and the new content together are no
  * larger than 480 MiB.
  *
@@ -3953,6 +4018,8 @@ int dqlitepy_session_exec_script(dqlitepy_handle session,
  * When you replace a callback, the previous callback gets up to one second to receive the pending messages, and is never called
  * after this function returns. If the previous callback itself calls this function, the function returns at once, and that
  * callback is not called again. A forked child begins without a callback.
+ *
+ * To remove the callback, prefer dqlitepy_remove_log_callback to passing NULL.
  *
  * @param callback the function; NULL removes the current one
  * @param data passed to each call; must stay valid until the callback is replaced or removed
@@ -4072,6 +4139,8 @@ int dqlitepy_node_set_tls(dqlitepy_handle handle,
  * Sets whether a node with TLS also allows unencrypted connections. If so, the node accepts them, and opens them to members that
  * do not use TLS. Enable this while a cluster migrates to TLS; docs/operating/security.md lists the steps.
  *
+ * Prefer dqlitepy_node_set_option with the key "tls_plain".
+ *
  * @param handle a node that is not running
  * @param accepted 0 (default) refuses unencrypted connections; any other value allows them
  * @note Does not block.
@@ -4152,6 +4221,8 @@ int dqlitepy_node_release_clients(dqlitepy_handle handle);
  *
  * The note is neither stored nor replicated. Every client may read it, so it must hold no secret.
  *
+ * Before the start, prefer dqlitepy_node_set_option with the key "note".
+ *
  * @param handle a node, which may be running
  * @param text NUL-terminated UTF-8 of at most 8000 bytes, or "" for no note (default)
  * @note Does not block.
@@ -4169,6 +4240,8 @@ int dqlitepy_node_set_note(dqlitepy_handle handle, const char *text);
  * The pages arrive in ascending order, and `take` is called at least once. The leader begins to track changed pages only when
  * this function is first called. It sends all pages again after a change of leader or a restart, and after the database was
  * deleted or restored.
+ *
+ * To read several databases at one moment, prefer dqlitepy_session_read_pages_at.
  *
  * @param session the session, whose other calls wait until this one is done
  * @param lineage the `lineage` member of a dqlitepy_page_run from the earlier call; 0 for all pages
@@ -4199,7 +4272,7 @@ int dqlitepy_session_read_pages(dqlitepy_handle session,
  * @param session a session on any database
  * @param index_out receives the index of the last Raft log entry that the state includes
  * @note Blocks until the leader has answered, or the session's timeout ends.
- * @return as dqlitepy_session_read_pages; DQLITEPY_SQL + 12 if the leader runs a version before 0.5
+ * @return as dqlitepy_session_read_pages; DQLITEPY_SQL + 12 if the leader runs go-dqlite
  * @since 0.5.0
  */
 int dqlitepy_session_hold_databases(dqlitepy_handle session,
@@ -4328,14 +4401,17 @@ int dqlitepy_pager_close(dqlitepy_handle pager);
  *
  * - `running`: true if a process is using the directory.
  * - `node`: the node's id and address, or null.
+ * - `cluster_id`: the id with which the node would start, or null.
  * - `members`: the id, address and role of each member, from the newest member list in the log.
  * - `term` and `voted_for`: the node's Raft term and vote.
  * - `last_index` and `last_term`: the index and term of the newest log entry.
  * - `snapshots`: the name, index, term and bytes of each snapshot.
  * - `segments`: the files of the log, each with the keys name, open, first_index, entries and bytes.
  * - `bytes`: the total size of all files.
- * - `problems`: a list of objects with the keys `severe`, `file`, `problem` and `advice`. A problem is severe if the node cannot
- *   start, or can start only by moving damaged files aside.
+ * - `problems`: a list of objects with the keys `severe`, `kind`, `file`, `problem` and `advice`. A problem is severe if the node
+ *   cannot start, or can start only by moving damaged files aside. `kind` is "log" (segments, snapshots, pages, the term and the
+ *   vote), "manifest", "aside" (entries that a start has set aside), "doubt" (the member may lack acknowledged writes),
+ *   "replaced" (another cluster continues in its place), "certificate" or "other". Later releases may add kinds.
  * - `commands`: POSIX shell commands. The `advice` texts refer to them.
  * - `storage`: "file" if the directory uses DQLITEPY_STORAGE_FILE, and otherwise "memory". Since 0.3.
  * - `packed_log`: true if the log is packed, which releases before 0.8 cannot read. Since 0.8.0.
@@ -4394,6 +4470,8 @@ int dqlitepy_directory_extract(const char *path,
 /**
  * Reads the addresses of a cluster's members from `path`. The path names either a data directory, or a file in the same format
  * as a data directory's cluster.yaml.
+ *
+ * To connect to the cluster, prefer dqlitepy_directory_cluster.
  *
  * @param path NUL-terminated UTF-8 path
  * @param csv_out receives a string such as "10.0.0.1:9001,10.0.0.2:9001"; NULL on failure. The caller frees it with

@@ -4,7 +4,7 @@
 //!
 //! The file `in-doubt` is also called the *mark*. Its first line says what may be lost, and the second says why. An optional
 //! third line gives the last log index before the loss. The file `starts` records the members' startups, and `consensus::starts`
-//! defines its content. go-dqlite and version 0.2 of this library ignore both files.
+//! defines its content. go-dqlite ignores both files.
 
 use std::ffi::{CStr, OsStr, c_char};
 use std::fs::{self, File, OpenOptions};

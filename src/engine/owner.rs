@@ -90,7 +90,8 @@ pub(crate) trait Owner: Send + Sync {
     fn lost(&self, reason: &str);
     /// Reports the progress of bringing a lagging member up to date.
     fn progress(&self, progress: &Progress);
-    /// Returns true if this part of a raft message from `peer` is well-formed. Returning false closes the connection.
+    /// Returns true if this part of a raft message from `peer` is well-formed, and `peer` is not foreign. Returning false
+    /// closes the connection.
     fn is_whole(&self, peer: u64, piece: Piece<'_>) -> bool;
     /// Reports that a Raft message from `peer` was dropped, because it is impossible in a correctly working cluster.
     fn left_out(&self, peer: u64, what: &str);

@@ -54,7 +54,7 @@ pub(super) struct Database {
     pub(super) writers: AtomicUsize,
     pub(super) cache: Mutex<Cache>,
     pub(super) openers: Mutex<Openers>,
-    pub(super) guessed_locks: Arc<GuessedLocks<Session>>,
+    pub(super) guessed_locks: GuessedLocks<Session>,
     pub(super) rehearsal: Mutex<Rehearsed>,
 }
 
@@ -108,7 +108,7 @@ impl Database {
             writers: AtomicUsize::new(0),
             cache: Mutex::default(),
             openers: Mutex::default(),
-            guessed_locks: Arc::default(),
+            guessed_locks: GuessedLocks::default(),
             rehearsal: Mutex::default(),
         })
     }

@@ -458,8 +458,8 @@ impl File {
             && let Ok(Some(address)) = crate::db::older_member(snapshot.connector(), database.deadline())
         {
             host.warn(&format!(
-                "the member {address} runs go-dqlite or version 0.2. It cannot start from a snapshot whose schema needs \
-                 this program's collations or functions: upgrade it to 0.3 before you use those in a schema"
+                "the member {address} runs go-dqlite. It cannot start from a snapshot whose schema needs \
+                 this program's collations or functions: upgrade it before you use those in a schema"
             ));
         }
         Ok(())

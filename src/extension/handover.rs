@@ -21,7 +21,7 @@ use crate::engine::checksum::checksum;
 use crate::node::STARTS;
 use crate::sys;
 
-/// In a microsecond. Processes of 0.5 read and write the start time in nanoseconds.
+/// In a microsecond. The node's start time is stated in nanoseconds.
 const NANOSECONDS: i64 = 1000;
 /// Microseconds for 35 years.
 const RANGE: i64 = 1 << 50;
@@ -43,7 +43,7 @@ pub(super) struct Turn {
 }
 
 /// Returns the first offset for the writers of `database`. In one common range, a transaction would wait for itself when it locks a
-/// second database. Processes of 0.5 use the offsets below all ranges.
+/// second database.
 fn range_of(database: &str) -> i64 {
     let ranges = STARTS / 2 / RANGE;
     STARTS / 2 + i64::from(checksum(database.as_bytes(), 0)) % ranges * RANGE

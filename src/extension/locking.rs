@@ -128,11 +128,7 @@ impl Locking {
                 Kind::Sql | Kind::LeaseLost => Error::sql(BUSY, error.message()),
                 _ => error,
             })?;
-        let is_revocable = holder.is_revocable;
-        let ticket = *self.ticket.insert(database.guessed_locks.keep(holder, thread));
-        if !is_revocable {
-            database.guessed_locks.expire(ticket);
-        }
+        self.ticket = Some(database.guessed_locks.keep(holder, thread));
         Ok(snapshot)
     }
 

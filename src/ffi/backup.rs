@@ -53,7 +53,7 @@ unsafe fn watched(
 /// @param progress reports progress in bytes; may be NULL
 /// @param data passed to `progress`
 /// @note Blocks without an overall timeout, but fails if no data arrives within the session's timeout. A leader that runs go-dqlite
-///   or some builds of libdqlitepy 0.2 can send at most 2 GiB. Such a leader also needs extra memory equal to the database's size.
+///   can send at most 2 GiB. Such a leader also needs extra memory equal to the database's size.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID (path), DQLITEPY_NOTFOUND, DQLITEPY_MISUSE, DQLITEPY_NOLEADER,
 ///   DQLITEPY_SHUTDOWN, DQLITEPY_TIMEOUT, DQLITEPY_RETRY, DQLITEPY_INTERRUPTED (by `progress` or
 ///   dqlitepy_session_interrupt), DQLITEPY_SQL + SQLite's code, or DQLITEPY_INTERNAL (a full disk, for example)
@@ -93,7 +93,7 @@ pub const DQLITEPY_RESTORE_EMPTY_FIRST: c_uint = 2;
 /// A file of any size can be restored into a database without tables. A database with tables is replaced in one commit, which may
 /// exceed neither the leader's memory limit nor 480 MiB. These two limits do not apply if every member stores its databases on
 /// disk (DQLITEPY_STORAGE_FILE). A file that would exceed a member's memory limit is refused with DQLITEPY_SQL + 13 before
-/// anything changes. If the leader runs go-dqlite or some builds of libdqlitepy 0.2, the file is restored row by row, with the
+/// anything changes. If the leader runs go-dqlite, the file is restored row by row, with the
 /// restrictions of dqlitepy_session_load_file. Such a restore is atomic only if the old and the new content together are no
 /// larger than 480 MiB.
 ///

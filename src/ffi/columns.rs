@@ -9,7 +9,7 @@ use crate::ffi::guard::{check_memory, guard_always_on, guard_on, with};
 use crate::ffi::{args, dqlitepy_handle, object, rows, statement};
 
 const UNDESCRIBED: &str = "these rows have no column descriptions: the session must ask for them before the query \
-                           (set_column_info), and the leader must run libdqlitepy 0.5 or later";
+                           (set_column_info), and the leader must run libdqlitepy";
 
 /// Describes a column of a result. The strings are NUL-terminated and must not be freed. Since 0.5.0.
 #[repr(C)]
@@ -80,7 +80,7 @@ pub extern "C" fn dqlitepy_session_set_column_info(session: dqlitepy_handle, ena
 /// @param column_out has its `size` set, and receives strings that are valid until the rows are closed
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND, DQLITEPY_INVALID or DQLITEPY_MISUSE (dqlitepy_session_set_column_info was not called,
-///   or the leader is older than 0.5)
+///   or the leader runs go-dqlite)
 /// @since 0.5.0
 ///
 /// # Safety
@@ -112,7 +112,7 @@ pub unsafe extern "C" fn dqlitepy_rows_column_info(
 /// @param columns_out receives the number of columns for dqlitepy_statement_column_info; may be NULL
 /// @param read_only_out receives 1 if the statement only reads, and 0 if it may write or controls a transaction; may be NULL
 /// @note Blocks for one round trip to the leader, and for the session's timeout at most.
-/// @return as dqlitepy_session_prepare; DQLITEPY_MISUSE also if the leader is older than 0.5
+/// @return as dqlitepy_session_prepare; DQLITEPY_MISUSE also if the leader runs go-dqlite
 /// @since 0.5.0
 ///
 /// # Safety

@@ -55,6 +55,8 @@ pub extern "C" fn dqlitepy_handle_sqlite_code(handle: dqlitepy_handle) -> c_int 
 /// Opening a session or a pager counts, but calls on those do not. Like dqlitepy_last_error, it also returns the warning of a
 /// start.
 ///
+/// Prefer dqlitepy_handle_last_error, which takes a handle of any type.
+///
 /// @param handle the node
 /// @note Does not block.
 /// @return a copy, which the caller frees with dqlitepy_free; NULL if no call has failed yet or the handle is not a node
@@ -68,6 +70,8 @@ pub extern "C" fn dqlitepy_node_last_error(handle: dqlitepy_handle) -> *mut c_ch
 
 /// Returns the code of the last failed call on this node handle.
 ///
+/// Prefer dqlitepy_handle_error_code, which takes a handle of any type.
+///
 /// @param handle the node
 /// @note Does not block.
 /// @return the code; DQLITEPY_OK if no call has failed yet; DQLITEPY_NOTFOUND or DQLITEPY_INVALID if the handle is not a node
@@ -79,6 +83,8 @@ pub extern "C" fn dqlitepy_node_error_code(handle: dqlitepy_handle) -> c_int {
 
 /// Returns SQLite's extended result code of the last failed call on this node handle, such as 2067 for a UNIQUE constraint.
 ///
+/// Prefer dqlitepy_handle_sqlite_code, which takes a handle of any type.
+///
 /// @param handle the node
 /// @note Does not block.
 /// @return the code; 0 if the error did not come from SQLite, no call has failed yet, or the handle is not a node
@@ -89,6 +95,8 @@ pub extern "C" fn dqlitepy_node_sqlite_code(handle: dqlitepy_handle) -> c_int {
 }
 
 /// Returns the message of the last failed call on this client handle. It does not matter which thread made the call.
+///
+/// Prefer dqlitepy_handle_last_error, which takes a handle of any type.
 ///
 /// @param handle the client
 /// @note Does not block.
@@ -102,6 +110,8 @@ pub extern "C" fn dqlitepy_client_last_error(handle: dqlitepy_handle) -> *mut c_
 }
 
 /// Returns the code of the last failed call on this client handle.
+///
+/// Prefer dqlitepy_handle_error_code, which takes a handle of any type.
 ///
 /// @param handle the client
 /// @note Does not block.

@@ -46,6 +46,8 @@ pub extern "C" fn dqlitepy_node_set_leader_priority(handle: dqlitepy_handle, pri
 /// By default, a leader of normal priority hands over to a voter whose host has made nearly all commits for 30 s, through the SQLite
 /// extension. This setting does not affect elections, priorities or dqlitepy_client_transfer.
 ///
+/// Before the start, prefer dqlitepy_node_set_option with the key "sticky_leader".
+///
 /// @param handle a node that is not running
 /// @param enabled not 0: as the leader, this node does not hand over for that reason; default: 0
 /// @note Does not block.

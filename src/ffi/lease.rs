@@ -54,8 +54,8 @@ pub unsafe extern "C" fn dqlitepy_lease_open(
 /// @note Blocks for `wait_ms`, also without a leader. The last attempt may take 1 s to reach the leader and 2 s to commit; with a
 ///   `wait_ms` of 0, 5 s and 10 s. The timeout limits both. dqlitepy_lease_close ends the wait, and so does
 ///   the stop of the session's node.
-/// @return DQLITEPY_OK (also if another holder remains), DQLITEPY_FULL (the cluster has 4096 leases), DQLITEPY_MISUSE (the leader is
-///   older than 0.5), or as dqlitepy_session_exec. After any failure the handle is not the holder, and the call may be repeated
+/// @return DQLITEPY_OK (also if another holder remains), DQLITEPY_FULL (the cluster has 4096 leases), DQLITEPY_MISUSE (the leader runs
+///   go-dqlite), or as dqlitepy_session_exec. After any failure the handle is not the holder, and the call may be repeated
 /// @since 0.5.0
 ///
 /// # Safety
@@ -149,7 +149,7 @@ pub extern "C" fn dqlitepy_lease_close(lease: dqlitepy_handle) -> c_int {
 /// open transaction, the leader ends that with DQLITEPY_TRANSACTION_LOST.
 ///
 /// The fence outlasts the lease's handle, so call this again after a new grant. One lease can fence many sessions, on any databases
-/// of its cluster. While the leader is older than 0.5, their statements fail with DQLITEPY_MISUSE.
+/// of its cluster. While the leader runs go-dqlite, their statements fail with DQLITEPY_MISUSE.
 ///
 /// @param session a session without an open transaction
 /// @param lease a lease that was acquired, or 0 to remove the fence

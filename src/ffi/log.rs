@@ -42,6 +42,8 @@ unsafe impl Sync for Data {}
 /// after this function returns. If the previous callback itself calls this function, the function returns at once, and that
 /// callback is not called again. A forked child begins without a callback.
 ///
+/// To remove the callback, prefer dqlitepy_remove_log_callback to passing NULL.
+///
 /// @param callback the function; NULL removes the current one
 /// @param data passed to each call; must stay valid until the callback is replaced or removed
 /// @note Blocks until a running call of the former callback has returned, without a time limit. If that callback needs the calling

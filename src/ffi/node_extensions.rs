@@ -94,6 +94,8 @@ pub unsafe extern "C" fn dqlitepy_node_add_linked_extension(
 /// Sets whether restricted sessions, and clients whose certificate allows only reading, can use the node's extensions (default: 0).
 /// An extension's functions may read or write files, whoever calls them.
 ///
+/// Prefer dqlitepy_node_set_option with the key "reader_extensions".
+///
 /// @param handle a node that is not running
 /// @param enabled 0 to disable, any other value to enable
 /// @note Does not block.

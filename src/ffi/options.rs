@@ -40,6 +40,8 @@ pub const DQLITEPY_STORAGE_FILE: c_int = 2;
 /// With a host name the node listens on all addresses that the name has on this host. Connections to the advertised address must
 /// reach this listener. Joining a cluster fails while another node answers at the advertised address.
 ///
+/// Prefer dqlitepy_node_set_option with the key "bind".
+///
 /// @param handle a node that is not running
 /// @param address NUL-terminated UTF-8 "host:port"; port 0 means the port of the node's address
 /// @note Does not block.
@@ -61,6 +63,8 @@ pub unsafe extern "C" fn dqlitepy_node_set_bind_address(handle: dqlitepy_handle,
 /// If moving the files aside would lose log entries and the cluster has no other voter, the start fails regardless of this
 /// setting. A write that a crash left incomplete does not count as damage.
 ///
+/// Prefer dqlitepy_node_set_option with the key "auto_recovery".
+///
 /// @param handle a node that is not running
 /// @param enabled 0 to disable, any other value to enable
 /// @note Does not block.
@@ -75,6 +79,8 @@ pub extern "C" fn dqlitepy_node_set_auto_recovery(handle: dqlitepy_handle, enabl
 
 /// Sets the busy timeout: how long a write on this node waits for another connection's transaction to end.
 ///
+/// Prefer dqlitepy_node_set_option with the key "busy_timeout_ms".
+///
 /// @param handle a node that is not running
 /// @param msecs milliseconds (default: 5000); 0: a write does not wait
 /// @note Does not block.
@@ -86,6 +92,8 @@ pub extern "C" fn dqlitepy_node_set_busy_timeout(handle: dqlitepy_handle, msecs:
 }
 
 /// Sets whether snapshots are compressed with LZ4 (default: 1).
+///
+/// Prefer dqlitepy_node_set_option with the key "snapshot_compression".
 ///
 /// @param handle a node that is not running
 /// @param enabled 0 to disable, any other value to enable
@@ -104,6 +112,8 @@ pub extern "C" fn dqlitepy_node_set_snapshot_compression(handle: dqlitepy_handle
 ///
 /// Use the same value on every member. A partitioned leader keeps answering reads until its own election timeout expires. If
 /// another member's timeout were shorter, a new leader could be elected earlier, and those reads could be stale.
+///
+/// Prefer dqlitepy_node_set_option with the key "network_latency_ms".
 ///
 /// @param handle a node that is not running
 /// @param ms milliseconds, 1 to 3600000. Without this call, elections begin after 3 s and heartbeats come every 0.5 s
@@ -132,6 +142,8 @@ pub extern "C" fn dqlitepy_node_set_timeout(handle: dqlitepy_handle, msecs: c_ui
 
 /// Sets the timeout for starting the node. It applies to later starts.
 ///
+/// Before the start, prefer dqlitepy_node_set_option with the key "start_timeout_ms".
+///
 /// @param handle the node
 /// @param msecs milliseconds; 0: the value of dqlitepy_set_default_timeout (default: 30000)
 /// @note Does not block.
@@ -146,6 +158,8 @@ pub extern "C" fn dqlitepy_node_set_start_timeout(handle: dqlitepy_handle, msecs
 }
 
 /// Sets the timeout for stopping the node, or for destroying it while it runs. It applies to later calls.
+///
+/// Before the start, prefer dqlitepy_node_set_option with the key "stop_timeout_ms".
 ///
 /// @param handle the node
 /// @param msecs milliseconds; 0: the value of dqlitepy_set_default_timeout (default: 30000)
@@ -165,6 +179,8 @@ pub extern "C" fn dqlitepy_node_set_stop_timeout(handle: dqlitepy_handle, msecs:
 /// The cluster works while more than half of its voters are reachable, so odd numbers from 3 on are best: 2 voters
 /// tolerate no failure, 3 or 4 tolerate one, and 5 tolerate two. The log warns once about an even number.
 ///
+/// Prefer dqlitepy_node_set_option with the key "voters".
+///
 /// @param handle a node that is not running
 /// @param voters 1 or more (default: 3)
 /// @note Does not block.
@@ -177,6 +193,8 @@ pub extern "C" fn dqlitepy_node_set_voters(handle: dqlitepy_handle, voters: c_ui
 
 /// Sets the cluster's number of stand-bys: non-voting members that replicate the databases and can replace a failed voter.
 /// Further members are spares, which hold no data. Use the same number on every member.
+///
+/// Prefer dqlitepy_node_set_option with the key "standbys".
 ///
 /// @param handle a node that is not running
 /// @param standbys the number (default: 3)
@@ -191,6 +209,8 @@ pub extern "C" fn dqlitepy_node_set_standbys(handle: dqlitepy_handle, standbys: 
 /// Sets the failure domain of the node. Nodes that can fail together, in one rack for example, have the same number. The leader
 /// spreads voters and stand-bys (non-voting replicas) over the domains.
 ///
+/// Prefer dqlitepy_node_set_option with the key "failure_domain".
+///
 /// @param handle a node that is not running
 /// @param domain any number (default: 0)
 /// @note Does not block.
@@ -203,6 +223,8 @@ pub extern "C" fn dqlitepy_node_set_failure_domain(handle: dqlitepy_handle, doma
 
 /// Sets the node's initial weight. When the leader assigns roles, it promotes the suitable node with the lowest weight and
 /// demotes the one with the highest. dqlitepy_client_set_weight overrides the weight until the node stops.
+///
+/// Before the start, prefer dqlitepy_node_set_option with the key "weight".
 ///
 /// @param handle a node that is not running
 /// @param weight any number (default: 0)
@@ -223,6 +245,8 @@ pub extern "C" fn dqlitepy_node_set_weight(handle: dqlitepy_handle, weight: c_ul
 /// loses its data and no other node answers. In the default mode, that node would create a new cluster beside the existing one.
 /// With DQLITEPY_BOOTSTRAP_UNANIMOUS, it waits for the other nodes. When you set up a new cluster in this mode, starting the
 /// first node therefore blocks until all other listed nodes are starting too.
+///
+/// Prefer dqlitepy_node_set_option with the key "bootstrap".
 ///
 /// @param handle a node that is not running
 /// @param mode DQLITEPY_BOOTSTRAP_AUTO (default), DQLITEPY_BOOTSTRAP_UNANIMOUS, DQLITEPY_BOOTSTRAP_NEVER, or, on one node
@@ -254,6 +278,8 @@ pub extern "C" fn dqlitepy_node_set_bootstrap(handle: dqlitepy_handle, mode: c_i
 /// An empty node then joins only that cluster and never creates one. If the data directory belongs to another cluster, starting
 /// the node fails with DQLITEPY_INVALID. dqlitepy_node_recover gives a cluster a new id.
 ///
+/// Prefer dqlitepy_node_set_option with the key "cluster_id".
+///
 /// @param handle a node that is not running
 /// @param cluster_id NUL-terminated, 32 hexadecimal digits, as dqlitepy_node_state and dqlitepy_client_status return them
 /// @note Does not block.
@@ -284,6 +310,8 @@ pub unsafe extern "C" fn dqlitepy_node_set_cluster_id(handle: dqlitepy_handle, c
 /// After such a snapshot, the node keeps at most 8192 log entries in memory. Their total size is limited to 1/16 of the
 /// databases' size, clamped to between 32 and 256 MB. A lagging member catches up from the log if all entries that it lacks were
 /// kept. Otherwise it fetches the database pages that differ from its own.
+///
+/// Prefer dqlitepy_node_set_option with the key "snapshot_params".
 ///
 /// @param handle a node that is not running
 /// @param threshold log entries between two snapshots, 1 or more
@@ -317,6 +345,8 @@ pub extern "C" fn dqlitepy_node_set_snapshot_params(
 
 /// Sets the block size for writing the Raft log to disk. Each write is padded to a multiple of this size.
 ///
+/// Prefer dqlitepy_node_set_option with the key "block_size".
+///
 /// @param handle a node that is not running
 /// @param bytes a power of 2 from 512 to 262144 (default: what suits the file system)
 /// @note Does not block.
@@ -332,6 +362,8 @@ pub extern "C" fn dqlitepy_node_set_block_size(handle: dqlitepy_handle, bytes: c
 /// Running on the caller's thread saves two thread switches, about half the time of a short statement. However, the whole node
 /// stalls if that thread is suspended during the statement. With 0, every statement runs on the node's own threads. Use 0 if the
 /// application, a sampling profiler or a debugger suspends individual threads.
+///
+/// Prefer dqlitepy_node_set_option with the key "caller_threads".
 ///
 /// @param handle a node that is not running
 /// @param enabled 0 to disable, any other value to enable
@@ -356,6 +388,8 @@ pub extern "C" fn dqlitepy_node_set_caller_threads(handle: dqlitepy_handle, enab
 ///
 /// Set a limit below the cgroup's if the application that embeds the node needs more than about 30 MiB for itself.
 ///
+/// Prefer dqlitepy_node_set_option with the key "memory_limit_mb".
+///
 /// @param handle a node that is not running
 /// @param bytes at least 16 MiB; 0 (default): the limit of the process's cgroup, if it has one; ULLONG_MAX: no limit
 /// @note Does not block.
@@ -371,10 +405,12 @@ pub extern "C" fn dqlitepy_node_set_memory_limit(handle: dqlitepy_handle, bytes:
 
 /// Sets where the node keeps its databases: in memory, or in a file of its data directory.
 ///
-/// Starting the node converts a data directory that uses the other mode. Members of one cluster may use different modes. Neither
-/// go-dqlite nor libdqlitepy 0.2 can open a data directory that uses DQLITEPY_STORAGE_FILE. If the node already runs in this
+/// Starting the node converts a data directory that uses the other mode. Members of one cluster may use different modes.
+/// go-dqlite cannot open a data directory that uses DQLITEPY_STORAGE_FILE. If the node already runs in this
 /// process in the other mode, dqlitepy_node_start fails with DQLITEPY_INVALID. With DQLITEPY_STORAGE_DEFAULT, the handle shares
 /// the running node, whichever mode that node uses.
+///
+/// Prefer dqlitepy_node_set_option with the key "storage".
 ///
 /// @param handle a node that is not running
 /// @param mode DQLITEPY_STORAGE_DEFAULT, DQLITEPY_STORAGE_MEMORY or DQLITEPY_STORAGE_FILE

@@ -51,6 +51,8 @@ pub type dqlitepy_pages_callback =
 /// this function is first called. It sends all pages again after a change of leader or a restart, and after the database was
 /// deleted or restored.
 ///
+/// To read several databases at one moment, prefer dqlitepy_session_read_pages_at.
+///
 /// @param session the session, whose other calls wait until this one is done
 /// @param lineage the `lineage` member of a dqlitepy_page_run from the earlier call; 0 for all pages
 /// @param index the `index` member of the same dqlitepy_page_run
@@ -89,7 +91,7 @@ pub unsafe extern "C" fn dqlitepy_session_read_pages(
 /// @param session a session on any database
 /// @param index_out receives the index of the last Raft log entry that the state includes
 /// @note Blocks until the leader has answered, or the session's timeout ends.
-/// @return as dqlitepy_session_read_pages; DQLITEPY_SQL + 12 if the leader runs a version before 0.5
+/// @return as dqlitepy_session_read_pages; DQLITEPY_SQL + 12 if the leader runs go-dqlite
 /// @since 0.5.0
 ///
 /// # Safety

@@ -182,7 +182,7 @@ pub unsafe extern "C" fn dqlitepy_statement_run(statement: dqlitepy_handle, rows
 /// @param has_id_out receives 1 if the statement is an INSERT that has changed rows, and otherwise 0; may be NULL
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, the error that has ended the rows, or DQLITEPY_MISUSE (rows are still
-///   arriving, another function has returned them, or a statement with RETURNING ran on a leader before 0.6)
+///   arriving, another function has returned them, or a statement with RETURNING ran on a leader of go-dqlite)
 /// @since 0.6.0
 ///
 /// # Safety
@@ -210,6 +210,8 @@ pub unsafe extern "C" fn dqlitepy_rows_changes(
 }
 
 /// Prepares a write for dqlitepy_session_exec_writes without asking the leader. Its run reports the errors in its text.
+///
+/// Prefer dqlitepy_session_prepare_unchecked, unless you need to know whether the text is such a write.
 ///
 /// @param session the session
 /// @param sql as for dqlitepy_session_exec
@@ -245,7 +247,7 @@ pub unsafe extern "C" fn dqlitepy_session_prepare_write(
 
 /// Runs writes with their bound values in the open transaction, and stops at the first error.
 ///
-/// The effect is that of dqlitepy_statement_exec for each, but 64 KiB of them share one round trip if the leader has 0.7 or later.
+/// The effect is that of dqlitepy_statement_exec for each, but 64 KiB of them share one round trip unless the leader runs go-dqlite.
 ///
 /// @param session the session
 /// @param statements `count` different statements of dqlitepy_session_prepare_write on this session

@@ -10,7 +10,7 @@ use crate::ffi::{dqlitepy_handle, object, ret};
 /// Restricts what the session's SQL may do, including statements that are already prepared. See docs/using/restrictions.md.
 ///
 /// The nodes enforce the restriction, and neither SQL nor a later call can loosen it. The session opens a new connection. If that
-/// fails, the session is restricted all the same, and each later call tries again. A leader before 0.6 gets none of its statements.
+/// fails, the session is restricted all the same, and each later call tries again. A leader of go-dqlite gets none of its statements.
 ///
 /// @param session a session without a transaction, unread rows, temporary objects or a lease
 /// @param restriction DQLITEPY_RESTRICT_OWN_DATABASE or DQLITEPY_RESTRICT_READ_ONLY
@@ -35,7 +35,7 @@ pub extern "C" fn dqlitepy_session_restrict(session: dqlitepy_handle, restrictio
 /// Lets the leader roll the session's transaction back if it holds the write lock and sends nothing for this long.
 ///
 /// That frees the lock even if this process is frozen. The leader checks once a second, and the session's next statement fails with
-/// the reason. The session's next call opens a new connection. Leaders before 0.7 do not enforce the timeout.
+/// the reason. The session's next call opens a new connection. go-dqlite does not enforce the timeout.
 ///
 /// @param session a session without a transaction, unread rows or temporary objects
 /// @param msecs milliseconds, at most 16777215; 0 (default): no limit

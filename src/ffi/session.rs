@@ -562,7 +562,7 @@ pub extern "C" fn dqlitepy_session_set_deferred_prepare(session: dqlitepy_handle
 /// Chooses which statements of a session run without foreign keys, so that a migration keeps the rows that refer to a table.
 ///
 /// The mode applies from the next call, also inside a transaction, and outlasts a change of the leader. When
-/// DQLITEPY_FOREIGN_KEYS_OFF ends, the session has the foreign keys that its PRAGMAs have set. A leader before 0.6 cannot switch
+/// DQLITEPY_FOREIGN_KEYS_OFF ends, the session has the foreign keys that its PRAGMAs have set. A leader of go-dqlite cannot switch
 /// them inside a transaction. There, a DROP TABLE that has to keep other rows and would change them fails with DQLITEPY_SQL + 19.
 /// See docs/using/sql.md.
 ///
@@ -631,6 +631,8 @@ pub unsafe extern "C" fn dqlitepy_session_leader(session: dqlitepy_handle, addre
 /// Returns the error message of the session's last failed call. Calls on the session's statements and rows count too. It does not
 /// matter which thread made the call.
 ///
+/// Prefer dqlitepy_handle_last_error, which takes a handle of any type.
+///
 /// @param session the session
 /// @note Does not block.
 /// @return a copy, which the caller frees with dqlitepy_free; NULL if no call has failed yet or the handle is not a
@@ -648,6 +650,8 @@ pub extern "C" fn dqlitepy_session_last_error(session: dqlitepy_handle) -> *mut 
 
 /// Returns the code of the session's last failed call.
 ///
+/// Prefer dqlitepy_handle_error_code, which takes a handle of any type.
+///
 /// @param session the session
 /// @note Does not block.
 /// @return the code; DQLITEPY_OK if no call has failed yet; DQLITEPY_NOTFOUND or DQLITEPY_INVALID if the handle is not a
@@ -662,6 +666,8 @@ pub extern "C" fn dqlitepy_session_error_code(session: dqlitepy_handle) -> c_int
 }
 
 /// Returns SQLite's extended result code of the session's last failed call, such as 2067 for a UNIQUE constraint.
+///
+/// Prefer dqlitepy_handle_sqlite_code, which takes a handle of any type.
 ///
 /// @param session the session
 /// @note Does not block.

@@ -12,8 +12,8 @@ use crate::render::Tree;
 /// Lists the client sessions on all cluster members, and shows which ones hold or wait for a write lock.
 ///
 /// The result is a JSON object with two lists. `members` has objects such as `{"id": 1, "address": "10.0.0.1:9001", "leader":
-/// true, "error": null}`. `error` says why a member's sessions are missing: it does not answer, or it runs go-dqlite or
-/// libdqlitepy 0.2. `sessions` has objects such as `{"id": 4711, "member": "10.0.0.1:9001", "peer": "10.0.0.7:51234", "pid": 812,
+/// true, "error": null}`. `error` says why a member's sessions are missing: it does not answer, or it runs go-dqlite or an
+/// incompatible release. `sessions` has objects such as `{"id": 4711, "member": "10.0.0.1:9001", "peer": "10.0.0.7:51234", "pid": 812,
 /// "program": "python3", "extension": false, "database": "app.db", "state": "idle_in_transaction", "connected_ms": 90000,
 /// "state_ms": 12000, "transaction_ms": 12500, "write_lock_ms": 12500, "waits_for": null, "statement": null}`.
 /// docs/operating/sessions.md explains the fields. With TLS the client needs a member's certificate.
@@ -122,6 +122,8 @@ pub extern "C" fn dqlitepy_client_cancel_statement(handle: dqlitepy_handle, sess
 /// The transaction is rolled back, and the client's next statement fails with the reason. Use the same timeout on every member,
 /// because a transaction that writes is subject to the timeout of the current leader.
 ///
+/// Before the start, prefer dqlitepy_node_set_option with the key "idle_transaction_timeout_ms".
+///
 /// @param handle a node that is not running
 /// @param msecs milliseconds; 0 (default): transactions may stay idle for any time
 /// @note Does not block.
@@ -138,6 +140,8 @@ pub extern "C" fn dqlitepy_node_set_idle_transaction_timeout(handle: dqlitepy_ha
 /// wait for the write lock and its commit.
 ///
 /// The warning omits bound parameters, and replaces each string in single quotes, blob and number in the SQL with `?`.
+///
+/// Before the start, prefer dqlitepy_node_set_option with the key "slow_statement_ms".
 ///
 /// @param handle a node that is not running
 /// @param msecs milliseconds; 0 (default): no statement is logged

@@ -112,6 +112,8 @@ pub unsafe extern "C" fn dqlitepy_session_query_values(
 /// If the callback or the commit returns DQLITEPY_TRANSACTION_LOST, the transaction runs again: ten times at most, and only until
 /// the session's timeout has passed. It is not repeated if dqlitepy_session_interrupt, an operator or a limit has ended it.
 ///
+/// Prefer dqlitepy_session_run_exclusive, which is also safe if threads share the session.
+///
 /// @param session a session without a transaction. Statements of other threads would become a part of this one, and be
 ///   rolled back with it. If threads share the session, use dqlitepy_session_run_exclusive
 /// @param callback runs the statements

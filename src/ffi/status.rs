@@ -15,8 +15,7 @@ use crate::render::Tree;
 ///
 /// The result is a JSON object such as `{"failure_domain": 0, "weight": 0, "id": 1, "leader": 1, "term": 2, "last_index": 30,
 /// "applied_index": 30, "version": "0.3.0", "databases": [{"name": "app.db", "bytes": 8192}]}`. `leader` is the id of the leader
-/// that the node knows, or 0. If the node runs go-dqlite or a build of libdqlitepy 0.2 that does not support this request, all
-/// fields except `failure_domain` and `weight` are null.
+/// that the node knows, or 0. If the node runs go-dqlite, all fields except `failure_domain` and `weight` are null.
 ///
 /// The object also has `cluster_id`; `tls`, which is "off", "optional" (the node accepts connections without TLS, too) or
 /// "required"; and `certificate_expiry` in seconds since 1970. Each is null if the node does not report it.
@@ -27,7 +26,7 @@ use crate::render::Tree;
 /// is that of the file, and null for a linked extension.
 ///
 /// Since 0.3, each database also has a `version`, which is a Raft log index. The node has applied no change to the database after
-/// that index. The field is null if the node runs libdqlitepy 0.2.
+/// that index.
 ///
 /// Since 0.3, `recovered_from` lists the ids of the clusters that the node's cluster was recovered from, newest first.
 /// Since 0.8.0, `recovered_at` has the last log index that it got from each of them, or null where the node does not know that.
@@ -38,7 +37,7 @@ use crate::render::Tree;
 /// from any one of them.
 ///
 /// Since 0.3, each database has a `checksum`, a string of 16 hexadecimal digits, and `storage` describes the node's pages. Both
-/// are null if the node runs go-dqlite or libdqlitepy 0.2. `storage` has these members:
+/// are null if the node runs go-dqlite. `storage` has these members:
 ///
 /// - `mode`: "memory" or "file".
 /// - `packed_log`: true if the node's log is packed. Since 0.8.0.
@@ -64,14 +63,17 @@ use crate::render::Tree;
 ///
 /// Since 0.9.0, `awaits_hosts` is true while a node that has run alone waits for the hosts before it in its list.
 ///
-/// Since 0.8.0, `setup` is null for an older node, or has these members:
+/// Since 0.10.0, `incompatible` is null, or says why this library does not work with the node's release. The other fields of such
+/// a node may be null.
+///
+/// Since 0.8.0, `setup` is null for go-dqlite, or has these members:
 ///
 /// - `voters` and `cluster`: the configured number of voters and list of addresses.
 /// - `valid_from` and `valid_until`: the life of the first certificate to expire in the node's chain, in seconds since 1970. Both
 ///   are null without TLS.
 /// - `problem`: null, or why the node's files or another member's certificate would make its next start fail.
 /// - `checked_ms_ago`: the age of that result, or null if there is none. A call begins the next check, so repeat it for a newer one.
-/// - `volatile`: true if the data directory is on tmpfs. Since 0.9.0, like `settings`.
+/// - `volatile`: true if the data directory is on tmpfs or overlayfs. Since 0.9.0, like `settings`.
 /// - `settings`: the `key` and the `value` of each setting that members should share. `must_agree` is true if a difference can
 ///   cost data or the service.
 ///
@@ -97,8 +99,7 @@ pub unsafe extern "C" fn dqlitepy_client_status(
 
 /// Like dqlitepy_client_status, but the check behind `setup.problem` also writes and syncs one block in the node's directory.
 ///
-/// The check runs in the background, so repeat the call until `setup.checked_ms_ago` is recent enough. A node before 0.9.0
-/// writes nothing.
+/// The check runs in the background, so repeat the call until `setup.checked_ms_ago` is recent enough.
 ///
 /// @param handle the client
 /// @param address NUL-terminated UTF-8 "host:port" of the node
@@ -155,6 +156,7 @@ unsafe fn report(
             Tree::List(entries.collect())
         });
         let profile = status.profile.as_ref();
+        let conflict = profile.and_then(|profile| profile.compatibility.conflict());
         let expiry = profile.and_then(|profile| profile.certificate_expiry);
         let tls = profile.map(|profile| match expiry {
             None => "off",
@@ -204,14 +206,9 @@ unsafe fn report(
             ("certificate_expiry", expiry.map_or(Tree::Null, Tree::Number)),
             ("secret_ids", Tree::list(secret_ids, |id| Tree::text(id))),
             ("client_certificate", client.unwrap_or(Tree::Null)),
-            (
-                "leases",
-                Tree::Flag(profile.is_some_and(|profile| profile.serves_leases)),
-            ),
-            (
-                "ordered_files",
-                Tree::Flag(profile.is_some_and(|profile| profile.orders_files)),
-            ),
+            ("leases", Tree::Flag(profile.is_some() && conflict.is_none())),
+            ("ordered_files", Tree::Flag(profile.is_some() && conflict.is_none())),
+            ("incompatible", conflict.map_or(Tree::Null, Tree::Text)),
             ("awaits_hosts", Tree::Flag(profile.is_some_and(|it| it.is_unchecked))),
             ("leader_priority", priority.map_or(Tree::Null, Tree::text)),
             (
@@ -236,6 +233,8 @@ unsafe fn report(
 /// Sets a text that dqlitepy_client_status returns for this node, such as the version or the settings of its program.
 ///
 /// The note is neither stored nor replicated. Every client may read it, so it must hold no secret.
+///
+/// Before the start, prefer dqlitepy_node_set_option with the key "note".
 ///
 /// @param handle a node, which may be running
 /// @param text NUL-terminated UTF-8 of at most 8000 bytes, or "" for no note (default)

@@ -103,6 +103,8 @@ pub unsafe extern "C" fn dqlitepy_node_set_tls(
 /// Sets whether a node with TLS also allows unencrypted connections. If so, the node accepts them, and opens them to members that
 /// do not use TLS. Enable this while a cluster migrates to TLS; docs/operating/security.md lists the steps.
 ///
+/// Prefer dqlitepy_node_set_option with the key "tls_plain".
+///
 /// @param handle a node that is not running
 /// @param accepted 0 (default) refuses unencrypted connections; any other value allows them
 /// @note Does not block.

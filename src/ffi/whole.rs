@@ -43,7 +43,7 @@ pub unsafe extern "C" fn dqlitepy_session_prepare_unchecked(
 /// Runs statements with their bound values as one transaction: all or none, and exactly once across a failover.
 ///
 /// The transaction need not wait until earlier commits are durable, and takes one round trip for up to 64 KiB of statements and of
-/// results. With DDL, a PRAGMA, a savepoint or a leader before 0.9, the statements are sent one by one. A list that only reads takes no
+/// results. With DDL, a PRAGMA, a savepoint or a leader of go-dqlite, the statements are sent one by one. A list that only reads takes no
 /// write lock. The limit of dqlitepy_session_set_max_result applies to all results together.
 ///
 /// @param session a session without a transaction. It has none afterwards either
@@ -101,7 +101,7 @@ pub unsafe extern "C" fn dqlitepy_session_run_whole(
 /// Lets BEGIN IMMEDIATE take the write lock before earlier commits are durable, so that transactions share their replication.
 ///
 /// A write's count and rowid are then final only when COMMIT has succeeded. A host that is cut off can lose more open transactions,
-/// and the lock no longer implies that another process sees all earlier commits. Leaders before 0.9 make the session wait as usual.
+/// and the lock no longer implies that another process sees all earlier commits. Leaders of go-dqlite make the session wait as usual.
 ///
 /// @param session the session
 /// @param is_on 0 switches it off, which is the default unless the environment variable DQLITEPY_PIPELINED_COMMITS says yes

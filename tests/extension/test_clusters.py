@@ -183,7 +183,7 @@ def test_a_leader_of_go_dqlite_is_refused_with_the_cause(go, tmp_path):
         db = connect(marker(tmp_path / "app.db", cluster=demo.address))
         with pytest.raises(sqlite3.OperationalError, match="disk I/O error"):
             db.execute(TABLE)
-        assert "go-dqlite or version 0.2" in one(db, "PRAGMA dqlitepy_error")
+        assert "the leader runs go-dqlite, and cannot serve" in one(db, "PRAGMA dqlitepy_error")
         session = stack.enter_context(closing(libdqlitepy.connect(addresses=[demo.address], database="app.db", autocommit=True)))
         assert one(session, "SELECT count(*) FROM sqlite_master") == 0
 

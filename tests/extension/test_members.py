@@ -68,7 +68,7 @@ def test_go_dqlite_replicates_the_database_and_is_named_in_a_warning(go, tmp_pat
             # Each database looks once, and on a busy machine the member may answer too late for that.
             host.send(f"connect({str(marker(tmp_path / f'{next(numbers)}.db', cluster=cluster))!r}).execute({TABLE!r})")
             host.receive()
-            return logged(host, f"the member {demo.address} runs go-dqlite or version 0.2")
+            return logged(host, f"the member {demo.address} runs go-dqlite. ")
 
         support.wait_until(warns)
         make_leader(client, theirs, demo.address)

@@ -20,7 +20,7 @@ def test_a_leader_of_go_dqlite(place):
         (warning,) = (line for line in listed.stderr.splitlines() if line.startswith("Warning"))
         assert warning.startswith(f"Warning: the sessions of {leader} are missing: it runs ")
         assert "go-dqlite" in warning
-        assert warning.endswith("that needs libdqlitepy 0.3")
+        assert warning.endswith("which cannot list or end sessions")
         ended = run("end", leader, 1234, "--yes")
         assert ended.returncode == 1
         assert f"the sessions of {leader} are unknown: it runs " in ended.stderr

@@ -44,7 +44,7 @@ pub enum LeaderPriority {
 pub enum Storage {
     /// All of them in memory. A new directory gets this mode by default.
     Memory = ffi::STORAGE_MEMORY,
-    /// In a file of the data directory, with memory as a cache. go-dqlite and 0.2 cannot open such a directory.
+    /// In a file of the data directory, with memory as a cache. go-dqlite cannot open such a directory.
     File = ffi::STORAGE_FILE,
 }
 

@@ -57,7 +57,7 @@ impl Connection {
     }
 
     /// Makes the leader keep the present state of all databases, until this connection is dropped or holds again. Returns the
-    /// log index for [`Self::read_pages_at`]. With a leader before 0.5 the error has SQLite's code 12. Since 0.5.0.
+    /// log index for [`Self::read_pages_at`]. With a leader of go-dqlite the error has SQLite's code 12. Since 0.5.0.
     pub fn hold_databases(&self) -> Result<u64> {
         // SAFETY: the output is writable.
         output(|index| unsafe { ffi::dqlitepy_session_hold_databases(self.session, index) })

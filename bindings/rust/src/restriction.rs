@@ -19,7 +19,7 @@ pub enum Restriction {
 }
 
 impl Connection {
-    /// Restricts the connection for the rest of its life. Fails with a leader before 0.6, and if the connection has a transaction,
+    /// Restricts the connection for the rest of its life. Fails with a leader of go-dqlite, and if the connection has a transaction,
     /// temporary objects or a lease. Since 0.6.
     pub fn restrict(&self, restriction: Restriction) -> Result<()> {
         // SAFETY: the function takes any numbers.
@@ -27,7 +27,7 @@ impl Connection {
     }
 
     /// Lets the leader roll a transaction back that holds the write lock and is idle for so long, even if this process is frozen.
-    /// Call it right after opening the connection. Leaders before 0.7 do not enforce it. Since 0.7.
+    /// Call it right after opening the connection. go-dqlite does not enforce it. Since 0.7.
     pub fn set_idle_lock_timeout(&self, timeout: Duration) -> Result<()> {
         // SAFETY: the function takes any numbers.
         check(unsafe { ffi::dqlitepy_session_set_idle_lock_timeout(self.session, milliseconds(timeout)) })

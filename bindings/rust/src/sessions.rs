@@ -92,7 +92,7 @@ pub struct AskedMember {
     pub address: String,
     /// Whether it is the leader.
     pub is_leader: bool,
-    /// Why its sessions are missing: it does not answer, or it runs go-dqlite or version 0.2.
+    /// Why its sessions are missing: it does not answer, or it runs go-dqlite.
     pub error: Option<String>,
 }
 

@@ -85,6 +85,8 @@ pub enum Detail {
     InUse,
     /// A lone node has yielded to another cluster. No automatic restart may follow, which could succeed while that cluster is down.
     Yielded,
+    /// A node runs a release with which this one does not work.
+    Incompatible,
     /// A certificate is usable, but its key is not.
     TlsKey,
     /// TLS itself has refused a handshake, so a retry is useless.

@@ -111,7 +111,7 @@ impl Cache {
             if number == 1 {
                 size = page.map_or(0, |first| Field::Size.get(first));
             }
-            // A node of 0.2 also sends the pages that were cut off.
+            // A page beyond the end would be stale when the database grows again.
             self.replace(number, page.filter(|_| number <= size || !keeps("cut_off_pages")));
         }
         self.state

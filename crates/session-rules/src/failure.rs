@@ -132,7 +132,7 @@ pub fn was_stopped(error: &Error) -> bool {
 
 pub fn old_leader(what: &str) -> Error {
     Error::misuse(format!(
-        "the leader runs go-dqlite or a libdqlitepy before 0.5, which cannot {what}; nothing was changed. Upgrade all members"
+        "the leader runs go-dqlite, which cannot {what}; nothing was changed. Upgrade all members"
     ))
 }
 

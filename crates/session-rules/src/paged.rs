@@ -8,7 +8,7 @@ use crate::error::{Error, Kind, Result};
 use crate::failure::{Attempt, Failed, ended, not_run, refused, unexpected, was_stopped};
 use crate::memory;
 use crate::page_cache::Source;
-use crate::pages::{FENCED_OFF, Fence, PAGE_SIZE, Page, PageSource, Position};
+use crate::pages::{PAGE_SIZE, Page, PageSource, Position};
 use crate::transport::{Connection, Transport};
 use crate::wire::{Request, Response, Update};
 
@@ -64,12 +64,12 @@ pub struct PagedSession<Session: Transport> {
     pub leases: Option<String>,
     /// Whether the leader has received the commit's pages under the present write lock.
     is_prepared: bool,
-    /// Whether the leader that has granted the last lock is on another host and takes deltas.
+    /// Whether the leader that has granted the last lock is on another host.
     pub(crate) sends_deltas: bool,
     /// Whether this host's node has answered the last FETCH.
     has_own_copy: bool,
-    /// Whether the leader may revoke the last lock. A leader of 0.5 takes a guessed lock for a plain one.
-    pub is_revocable: bool,
+    /// Whether the leader may revoke the last lock.
+    is_revocable: bool,
 }
 
 impl<Session: Transport> PagedSession<Session> {
@@ -142,16 +142,15 @@ impl<Session: Transport> PagedSession<Session> {
         self.session.run(begin, deadline, |session| {
             let cluster = cluster_of(session, &known, deadline)?;
             let [lineage, index, term] = known.words_for(cluster);
-            let conn = session.conn()?;
-            self.sends_deltas = conn.wants_deltas();
+            self.sends_deltas = session.conn()?.wants_deltas();
             let flags = if self.has_own_copy && self.sends_deltas {
                 HAS_OWN_COPY
             } else {
                 0
             };
-            self.is_revocable = kind == LockKind::Guessed && conn.revokes_guesses();
+            self.is_revocable = kind == LockKind::Guessed;
             let flags = flags | if self.is_revocable { IS_GUESS } else { 0 };
-            let request = match kind == LockKind::Behind && conn.locks_behind() {
+            let request = match kind == LockKind::Behind {
                 true => Request::LockBehind {
                     lineage,
                     index,
@@ -258,7 +257,6 @@ impl<Session: Transport> PagedSession<Session> {
     }
 
     /// Sends the pages of the next `commit` in advance. The leader makes its checks, and reserves room until the write lock ends.
-    /// A leader of 0.3 can do neither.
     pub fn prepare(
         &mut self,
         pages: &[(u32, &impl PageSource)],
@@ -267,10 +265,6 @@ impl<Session: Transport> PagedSession<Session> {
     ) -> Result<()> {
         let read = &self.read;
         let prepared = self.session.attempts(read, deadline, |session| {
-            if !session.conn()?.checks_fences() {
-                read_fences::<Session>(&self.connector, &self.fences, deadline).map_err(Failed::Refused)?;
-                return Ok(false);
-            }
             send_pages(
                 session,
                 pages,
@@ -286,13 +280,10 @@ impl<Session: Transport> PagedSession<Session> {
                     };
                     stage(session, &request, read, deadline)
                 },
-            )?;
-            Ok(true)
+            )
         });
-        self.is_prepared = prepared
-            .inspect_err(|_| self.unlock(deadline))
-            .map_err(final_if_ended)?;
-        Ok(())
+        self.is_prepared = prepared.is_ok();
+        prepared.inspect_err(|_| self.unlock(deadline)).map_err(final_if_ended)
     }
 
     /// Commits `pages`, which must be in ascending order, and releases the write lock. Passes the database's new Raft log
@@ -319,7 +310,7 @@ impl<Session: Transport> PagedSession<Session> {
                 deadline,
                 |session, flags, numbers, pages| {
                     let (flags, fences) = (flags | WANTS_VERSION, self.fences.as_bytes());
-                    let request = if !fences.is_empty() && session.conn()?.checks_fences() {
+                    let request = if !fences.is_empty() {
                         Request::CommitFenced {
                             flags,
                             fences,
@@ -327,7 +318,6 @@ impl<Session: Transport> PagedSession<Session> {
                             pages,
                         }
                     } else {
-                        read_fences::<Session>(&self.connector, &self.fences, deadline).map_err(Failed::Refused)?;
                         Request::CommitPages { flags, numbers, pages }
                     };
                     ask(session, &request, cluster, commit, learn, deadline)
@@ -375,20 +365,6 @@ fn final_if_ended(error: Error) -> Error {
         Kind::TransactionLost if was_stopped(&error) => Error::new(Kind::Interrupted, error.message()),
         _ => error,
     }
-}
-
-/// Checks the fences in place of a leader of 0.3. Only a change of a row that overlaps the commit can go unnoticed.
-fn read_fences<Session: Transport>(connector: &Arc<Session::Connector>, fences: &str, deadline: Instant) -> Result<()> {
-    for fence in Fence::parse_list(fences).ok_or_else(|| Error::invalid("the fences are malformed"))? {
-        let mut session = PagedSession::<Session>::new(Arc::clone(connector), &fence.database, &Arc::default())?;
-        let mut position = Position::default();
-        session.version(position, &mut |_, update| position = update.position, deadline)?;
-        let read = |number, page: &mut Page| session.fetch(position, number, 1, &mut |it| *page = it[0], deadline);
-        if fence.needs_leader() || !fence.holds(u32::MAX, read)? {
-            return Err(Error::sql(FENCED_OFF, fence.refusal()));
-        }
-    }
-    Ok(())
 }
 
 /// Sends the pages of a commit, as `deltas` if the leader takes them. `last` sends the last request, and gets its further flags,
@@ -502,7 +478,7 @@ fn cluster_of<Session: Transport>(session: &mut Session, known: &Position, deadl
     }
     // Ending the connection lets the next statement find a later leader.
     Err(Failed::Ended(Error::invalid(
-        "the leader runs go-dqlite or version 0.2, and cannot serve the SQLite extension: upgrade it, or transfer the \
-         leadership to a member that runs 0.3",
+        "the leader runs go-dqlite, and cannot serve the SQLite extension: upgrade it, or transfer the leadership to a \
+         member that runs libdqlitepy",
     )))
 }

@@ -14,10 +14,7 @@ pub trait Connection {
     fn cluster(&mut self, expected: u64, deadline: Instant) -> std::result::Result<u64, Broken>;
     fn note_version(&mut self, index: u64);
     fn unchanged_version(&self, needs_lease: bool) -> Option<u64>;
-    fn checks_fences(&self) -> bool;
-    fn locks_behind(&self) -> bool;
-    fn revokes_guesses(&self) -> bool;
-    /// Returns true if the node takes deltas and is on another host. Within a host, whole pages are cheaper.
+    /// Returns true if the node is on another host. Within a host, whole pages are cheaper.
     fn wants_deltas(&self) -> bool;
 }
 

@@ -53,7 +53,7 @@ pub(super) fn replace(
         WHERE type IN ('table', 'view') AND substr(name, 1, 7) != 'sqlite_' ORDER BY rootpage != 0";
     let plan = task.watch.over(file, || Plan::read(file));
     let plan =
-        plan.map_err(|error| error.with("restoring such a file needs 0.3 on the leader; nothing was changed"))?;
+        plan.map_err(|error| error.with("restoring such a file needs libdqlitepy on the leader; nothing was changed"))?;
     let mut load = Load::new(task, file, &plan);
     let replaced = load.begin().and_then(|()| {
         load.is_atomic = !prepare(load.task)?;

@@ -55,8 +55,7 @@ impl SharedSession {
     ) -> Result<()> {
         self.aside(&mut |_, _| true, |task| {
             let Some(mut reader) = snapshot::Reader::open(task, since, at)? else {
-                let message =
-                    "the leader runs go-dqlite or version 0.2, and cannot send pages: upgrade it to 0.3, or dump the database";
+                let message = "the leader runs go-dqlite, and cannot send pages: upgrade it, or dump the database";
                 return Err(failure(code::NOT_OPEN, message));
             };
             let snapshot = reader.snapshot;

@@ -160,7 +160,7 @@ impl Restore<'_> {
         if let Checked::PagesOnly(reason) = &source.checked {
             return Err(reason
                 .clone()
-                .with("restoring this file needs 0.3 on the leader; nothing was changed"));
+                .with("restoring this file needs libdqlitepy on the leader; nothing was changed"));
         }
         file::replace(task, &source.file, |task| {
             let target = Target::read(task)?;
@@ -375,7 +375,7 @@ fn stage(task: &mut Task<'_>, source: &Source, target: Target, mut next: u32, pa
 /// Returns true if the leader accepts a backup in the form of pages.
 ///
 /// If it does, but SQLite's integrity check could not run on the backup, the members are checked too. The call then fails if a
-/// reachable member runs go-dqlite or an early build of libdqlitepy 0.2. Such a member could never restart, because it would
+/// reachable member runs go-dqlite. Such a member could never restart, because it would
 /// reject every Raft snapshot that contains the restored database.
 fn leader_takes_pages(task: &mut Task<'_>, checked: &Checked) -> Result<bool> {
     task.catch_up()?;
@@ -384,14 +384,14 @@ fn leader_takes_pages(task: &mut Task<'_>, checked: &Checked) -> Result<bool> {
     };
     match older_member(task.own.connector(), task.deadline())? {
         Some(address) => Err(Error::invalid(format!(
-            "the member {address} runs go-dqlite or version 0.2, and could not start with this database ({reason}): \
-             upgrade it first, to 0.3"
+            "the member {address} runs go-dqlite, and could not start with this database ({reason}): \
+             upgrade it first"
         ))),
         None => Ok(true),
     }
 }
 
-/// Returns the address of a reachable member that runs go-dqlite or an early build of libdqlitepy 0.2, if there is one.
+/// Returns the address of a reachable member that runs go-dqlite, if there is one.
 pub(crate) fn older_member(connector: &Connector, deadline: Instant) -> Result<Option<String>> {
     let listed = members(&mut connector.leader(deadline)?.0, deadline)?;
     let mut addresses = listed.into_iter().map(|member| member.address);

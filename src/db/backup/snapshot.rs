@@ -28,7 +28,7 @@ pub(super) struct Reader {
 
 impl Reader {
     /// Asks the leader for the database pages that changed after the database version `since`, and returns a reader for them.
-    /// Returns None if the leader does not support this request, as is the case for go-dqlite and some builds of libdqlitepy 0.2.
+    /// Returns None if the leader does not support this request, as is the case for go-dqlite.
     /// `at` is the index of a hold, or None for the present state.
     pub(super) fn open(task: &mut Task<'_>, since: Version, at: Option<u64>) -> Result<Option<Self>> {
         task.catch_up()?;
@@ -38,7 +38,6 @@ impl Reader {
         let mut conn = task.take_connection()?;
         let Version { lineage, index } = since;
         let request = match at {
-            Some(_) if !conn.holds => return Err(cannot_hold()),
             Some(at) => Request::SnapshotAt { lineage, index, at },
             None => Request::Snapshot { lineage, index },
         };
@@ -94,8 +93,9 @@ impl Reader {
 pub(super) fn hold(task: &mut Task<'_>) -> Result<(Conn, u64)> {
     task.catch_up()?;
     let mut conn = task.take_connection()?;
-    if !conn.holds {
-        return Err(cannot_hold());
+    if !conn.is_ours {
+        let text = "the leader runs go-dqlite, and cannot hold the databases of one log index: upgrade it";
+        return Err(failure(code::NOT_OPEN, text));
     }
     match conn.call(
         &Request::SnapshotAt {
@@ -108,13 +108,6 @@ pub(super) fn hold(task: &mut Task<'_>) -> Result<(Conn, u64)> {
         Ok(Response::Snapshot { version, .. }) => Ok((conn, version.index)),
         other => Err(task.failure("SNAPSHOT_AT", other)),
     }
-}
-
-fn cannot_hold() -> Error {
-    failure(
-        code::NOT_OPEN,
-        "the leader cannot hold the databases of one log index: upgrade it to 0.5",
-    )
 }
 
 fn senseless() -> Error {

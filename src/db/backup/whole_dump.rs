@@ -1,5 +1,5 @@
 //! Downloads a whole database with one DUMP request. This is the fallback for leaders that do not support page requests:
-//! go-dqlite and some builds of libdqlitepy 0.2.
+//! go-dqlite.
 
 use std::fs::File;
 use std::io::Write;

@@ -24,7 +24,7 @@ use crate::wire::{Malformed, Params, Value};
 
 const SQLITE_ERROR: i32 = 1;
 const UNCOUNTED: &str = "the statement has run, but its changes were not counted: that needs dqlitepy_statement_run, and with \
-                         RETURNING a leader that runs libdqlitepy 0.6 or later";
+                         RETURNING a leader that runs libdqlitepy";
 const LATE: &str = "the rest of the rows did not come before the deadline";
 
 /// A callback that receives (row, column, value) for each fetched value. Rows count from 0 in each `fetch` call.

@@ -1,6 +1,6 @@
 //! Reads and writes the table of leases. Each change is one statement, so a process that freezes never holds its write lock.
 //!
-//! Row 0 counts the grants of named leases. Rows 1 and 2 belong to `dqlitepy run`, and keep the form that hosts of 0.4 expect. Any
+//! Row 0 counts the grants of named leases. Rows 1 and 2 belong to `dqlitepy run`, and stay when they are free. Any
 //! other row is a named lease that has a holder.
 
 use std::collections::BTreeMap;
@@ -29,13 +29,6 @@ pub(super) fn row_of(name: &str) -> i64 {
         || (XxHash3_64::oneshot(name.as_bytes()) >> 2 | 1 << 62).cast_signed(),
         |(row, _)| row,
     )
-}
-
-/// Returns the call of a timer's function. A leader of 0.4, which could not fence the holders of named leases, lacks those with
-/// the suffix.
-fn timer(verb: &str, row: i64) -> String {
-    let suffix = if row > LAST_ROW_OF_RUN { "_in_term" } else { "" };
-    format!("dqlitepy_lease_{verb}{suffix}(token, length_ms)")
 }
 
 /// A grant that a holder asks for.
@@ -71,7 +64,7 @@ impl Table {
     /// Returns the state of a lease and the number of its grant.
     pub(super) fn read(&mut self, row: i64, deadline: Instant) -> Result<(State, u64)> {
         let is_named = row > LAST_ROW_OF_RUN;
-        let remaining = timer("remaining", row);
+        let remaining = "dqlitepy_lease_remaining(token, length_ms)";
         let sql = format!(
             "SELECT token, holder, length_ms, {remaining}, successor, is_accepted, grants FROM leases WHERE id = {row}"
         );
@@ -116,7 +109,7 @@ impl Table {
     ///
     /// The statement renews the new token, which the leader would otherwise take for a grant from before its election.
     pub(super) fn claim(&mut self, claim: &Claim, new: &Application<'_>, deadline: Instant) -> Result<bool> {
-        let expires = timer("expire", new.row);
+        let expires = "dqlitepy_lease_expire(token, length_ms)";
         let yields = format!("CASE WHEN token <> ?5 THEN 0 WHEN ?6 THEN {expires} ELSE 1 END");
         let values = [
             Value::Integer(new.row),

@@ -89,7 +89,7 @@ impl Session {
     }
 
     fn can_send(&self, whole: Whole<'_>) -> bool {
-        self.leader.takes_whole() && !whole.statements.iter().any(|(it, _)| self.state.may_refuse(it))
+        self.leader.keeps_receipts() && !whole.statements.iter().any(|(it, _)| self.state.may_refuse(it))
     }
 
     pub(super) fn send_whole(

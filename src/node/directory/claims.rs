@@ -70,10 +70,7 @@ impl Claims {
             .claimed(LIMITS)
             .into_iter()
             .map(|at| (at - LIMITS.start).cast_unsigned());
-        // A process of 0.6 claims only the hash, from which a round limit can be recognized.
-        let round =
-            (1..=1 << 16).flat_map(|count| [1 << 20, 1 << 30, 1_000_000, 1_000_000_000].map(|unit| count * unit));
-        let known = [own, None].into_iter().chain(stated.chain(round).map(Some));
+        let known = [own, None].into_iter().chain(stated.map(Some));
         let is_allowed = |at| {
             known
                 .clone()

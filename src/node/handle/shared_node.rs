@@ -7,7 +7,10 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::client::{ClusterId, Conn, Connector, Expected, Local, Membership, ReadIndex, Wake, WakeSlot, introduce};
+use crate::client::{
+    ClusterId, Conn, Connector, Expected, Introduction, Local, Membership, ReadIndex, UPGRADE_ADVICE, Wake, WakeSlot,
+    introduce,
+};
 use crate::engine::store::StorageMode;
 use crate::engine::store::files::is_in_file_mode;
 use crate::error::{Error, Kind, Result};
@@ -226,7 +229,14 @@ fn wait_until_serving(
                     Duration::ZERO,
                 )?;
                 match greet(config) {
-                    Ok(me) => break me,
+                    Ok((me, node)) => match node.check_release() {
+                        Ok(()) => break me,
+                        Err(conflict) => {
+                            return Err(Error::misuse(format!(
+                                "the shared node in {dir} {conflict}. {UPGRADE_ADVICE}"
+                            )));
+                        }
+                    },
                     Err(error) if matches!(error.kind(), Kind::Invalid | Kind::Misuse) => return Err(error),
                     Err(error) => runner.iter().fold(waiting(error.message()), Error::with),
                 }
@@ -260,15 +270,15 @@ fn wait_until_serving(
     Ok(Some(me))
 }
 
-/// Connects to the directory's node as any client does, and returns its id and address.
-pub(super) fn greet(config: &Config) -> Result<Entry> {
+/// Connects to the directory's node as any client does, and returns its id and address, and its answer.
+pub(super) fn greet(config: &Config) -> Result<(Entry, Introduction)> {
     let me = files::load_info(&config.dir)?.ok_or_else(|| Error::internal("info.yaml is missing"))?;
     let (address, deadline) = (
         Address::parse_peer(&me.address, "address")?,
         Instant::now() + limits::PROBE,
     );
     let stream = Stream::connect(&address, config.tls.as_deref(), deadline)?;
-    introduce(&mut Conn::new(stream), deadline).map(|_| me)
+    introduce(&mut Conn::new(stream), deadline).map(|node| (me, node))
 }
 
 impl Local for SharedNode {

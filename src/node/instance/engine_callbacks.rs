@@ -25,6 +25,7 @@ use crate::node::directory::files::{self, Entry, Join};
 use crate::node::directory::tls_settings::Unreached;
 use crate::node::instance::address_check::AddressCheck;
 use crate::node::instance::background::Background;
+use crate::node::instance::foreign_members::ForeignMembers;
 use crate::node::instance::newcomers::Newcomers;
 use crate::node::instance::outage::{self, News, Outage};
 use crate::node::instance::start_check::StartCheck;
@@ -67,8 +68,7 @@ pub(crate) struct EngineCallbacks {
     identity: ClusterIdentity,
     /// Where the log ended before a recovery added its own entries.
     recovered_at: Mutex<u64>,
-    /// The addresses in our member list at which a node of a different cluster has answered.
-    foreign: Mutex<Vec<String>>,
+    pub(crate) foreign: ForeignMembers,
     /// Whether the leader no longer lists this node as a member.
     removed: AtomicBool,
     /// Whether any database has been written.
@@ -119,7 +119,7 @@ impl EngineCallbacks {
         let is_new = plan == Plan::Join && matches!(files::load_join(&dir), Ok(None | Some(Join::New)));
         let callbacks = Self {
             identity: ClusterIdentity::load(&dir),
-            foreign: Mutex::default(),
+            foreign: ForeignMembers::default(),
             recovered_at: Mutex::new(0),
             removed: AtomicBool::new(false),
             has_data: AtomicBool::new(false),

@@ -3,6 +3,7 @@
 pub(super) mod address_check;
 pub(super) mod background;
 pub(super) mod engine_callbacks;
+mod foreign_members;
 pub(super) mod local_node;
 pub(super) mod metrics;
 pub(super) mod newcomers;
@@ -35,6 +36,7 @@ use crate::metrics::Metrics;
 use crate::monitoring::Monitor;
 use crate::net::{self, Address, ListenSocket, Stream};
 use crate::node::config::Config;
+use crate::node::directory::access;
 use crate::node::directory::busy::DirectoryGuard;
 use crate::node::directory::doubt;
 use crate::node::directory::files::{self, Entry};
@@ -123,7 +125,7 @@ impl Instance {
             tls,
             Arc::clone(&background),
         ));
-        callbacks.set_foreign_members(foreign);
+        callbacks.foreign.set(foreign);
         callbacks
             .start_check
             .get_or_init(|| StartCheck::new(config, dir.clone()));
@@ -218,14 +220,14 @@ impl Instance {
                 return false;
             }
             // No node dials itself, but a client may say that it is this one, whom every list of members names.
-            if id == me.id || address == me.address || callbacks.is_foreign_member(address) {
+            if id == me.id || address == me.address || callbacks.foreign.contains(address) {
                 return false;
             }
             let deadline = Instant::now() + ASK_ENGINE;
             let known = upgrade(&asked)
                 .and_then(|engine| engine.dial())
                 .and_then(|(stream, _)| members(&mut Conn::new(Stream::from_unix(stream)), deadline));
-            match known.as_deref() {
+            let is_admitted = match known.as_deref() {
                 // A node that belongs to no cluster yet waits for the leader of the one that it was told to join.
                 // But what it is sent under an entry of its former life would give it back a vote with half a log.
                 Ok([]) => {
@@ -238,7 +240,12 @@ impl Instance {
                         || callbacks.newcomers().admit(id, address)
                 }
                 Err(_) => false,
+            };
+            if is_admitted {
+                callbacks.foreign.note_connection(id, address);
+                background.hurry();
             }
+            is_admitted
         };
         let (address, follow) = (self.me.address.clone(), self.follow);
         let join = move |id: u64, leader: &str| {
@@ -257,6 +264,8 @@ impl Instance {
                     .to_string(),
             )
         };
+        let (callbacks, config) = (Arc::clone(&self.callbacks), self.config.clone());
+        let peers = Box::new(move || callbacks.peers(&config));
         let options = listener::Options {
             limits: listener::Limits::default(),
             admit: Box::new(admit),
@@ -264,7 +273,7 @@ impl Instance {
             recovery: Box::new(recovery),
             metrics: metrics::for_listener(self.me.address.clone()),
             hold: Arc::clone(&self.config.hold),
-            private: listener::Private::read(&self.config.dir, &socket)?,
+            private: access::for_listener(&self.config, &self.me.address, &socket, peers)?,
             engine: Box::new(move |socket, first, check, session| {
                 upgrade(&server)?.take(socket, first, traffic.count(first, check), session)
             }),

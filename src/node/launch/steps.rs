@@ -8,6 +8,7 @@ use crate::error::{Error, Kind, Result};
 use crate::log;
 use crate::metrics::Metrics;
 use crate::node::config::{Bootstrap, Config, Goal};
+use crate::node::directory::access;
 use crate::node::directory::extension_settings;
 use crate::node::directory::files::{self, Entry};
 use crate::node::directory::inspect::set_aside;
@@ -50,6 +51,15 @@ pub(crate) fn complete(config: &Config) -> Result<Config> {
     Ok(config)
 }
 
+/// Gets the key of a private node for this process, which may fork before the node runs. The start reports all failures.
+pub(crate) fn keep_key(config: &Config) {
+    if let Ok(config) = complete(config)
+        && foreign_files::check(&config.dir).is_ok()
+    {
+        access::keep_key_early(&config);
+    }
+}
+
 /// Runs those steps of a recovery that change nothing.
 pub(crate) fn check_recovery(config: &Config) -> Result<()> {
     let config = &Config {
@@ -76,6 +86,7 @@ fn start(config: &Config, pause: Pause<'_>) -> Result<Arc<Instance>> {
     let config = &storage_settings::for_directory(complete(config)?)?;
     files::read_format_mark(&config.dir, Reading::Strict)?;
     foreign_files::check(&config.dir)?;
+    member_checks::check_upgrade(config)?;
     let mut warnings = Vec::from_iter(set_aside::check(&config.dir)?);
     warnings.extend(healing::restore_own_files(&config.dir)?);
     let known = files::load_info(&config.dir)?;
@@ -101,8 +112,17 @@ fn start(config: &Config, pause: Pause<'_>) -> Result<Arc<Instance>> {
     if !warnings.is_empty() {
         instance.set_warning(warnings.join(". "));
     }
+    let (callbacks, note) = (instance.callbacks(), || {
+        instance.callbacks().identity().note_own_release()
+    });
+    // A full disk must not prevent the start.
+    if let Err(error) = callbacks.unless_moved(callbacks.moves(), note) {
+        log::warn(format_args!(
+            "the node's next start will not know that this release has run: {error}"
+        ));
+    }
     instance.publish();
-    tls_settings::note(config, instance.me());
+    access::warn_if_open(config);
     log::info(format_args!(
         "node {} at {} started in {}",
         instance.me().id,
@@ -149,6 +169,7 @@ fn open(config: &Config, known: Option<Entry>, pause: Pause<'_>) -> Result<Resul
     let foreign = member_checks::before_start(config, known.as_ref())?;
     let (mut listener, mut bound, address) = listen(config, known.as_ref())?;
     reachability::check(config, known.is_some())?;
+    access::check_users_are_known(config, &listener)?;
     let me = Entry {
         id: node_id::decide(config, known.as_ref())?,
         address,

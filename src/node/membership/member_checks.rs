@@ -4,7 +4,7 @@
 //! As part of these checks, this node:
 //!
 //! - stops if a recovery has replaced its cluster,
-//! - refuses Raft connections from nodes of another cluster,
+//! - does not replicate with nodes of another cluster or of an incompatible release,
 //! - learns or creates the cluster's identity,
 //! - writes a log message if the leader has changed, a member is unreachable, or this node was removed.
 
@@ -13,7 +13,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::client::{ClusterId, Connector, Report, Role, Survey, WakeSlot, proven_successor};
+use crate::client::{ClusterId, Connector, Report, Role, Survey, UPGRADE_ADVICE, WakeSlot, proven_successor};
 use crate::engine::Status;
 use crate::error::{Detail, Error, Result};
 use crate::limits;
@@ -36,15 +36,46 @@ const USUAL: Duration = Duration::from_secs(5);
 /// when a member has just stopped answering.
 const URGENT: Duration = Duration::from_millis(900);
 /// The minimum interval between two polls of the other members' state. This interval applies while one of the member addresses
-/// leads to a node of another cluster.
+/// leads to a foreign node.
 const REFUSING: Duration = Duration::from_millis(100);
 
 /// The number of consecutive status requests that a member must leave unanswered to count as lost.
 const LOST_AFTER: u32 = 2;
 
-/// Asks the other members at startup which cluster they belong to, and returns the addresses at which a node of a different
-/// cluster answers. Fails if a forced recovery has replaced this node's cluster with a new one. `known` is the content of
-/// info.yaml.
+/// Fails if this start would upgrade one member of a cluster that runs an incompatible release. Changes no file, so that the
+/// former release can start again.
+///
+/// Once this release has run in the directory, such a node is a host that has missed the upgrade, and only counts as foreign.
+pub(crate) fn check_upgrade(config: &Config) -> Result<()> {
+    let identity = ClusterIdentity::load(&config.dir);
+    // The start reports a damaged info.yaml.
+    let (Ok(Some(me)), Some(id)) = (files::load_info(&config.dir), identity.id()) else {
+        return Ok(());
+    };
+    if config.goal == Goal::Recover || identity.has_own_release() {
+        return Ok(());
+    }
+    let connector = Connector::new(None, Vec::new()).secured(config.tls.clone());
+    let survey = connector.survey(&stored_others(config, &me), Instant::now() + ANSWER_AT_START, |_| false)?;
+    for report in survey.reports.iter().filter(|it| it.node.cluster_id() == Some(id)) {
+        if let Err(conflict) = report.node.check_release() {
+            return Err(Error::misuse(format!(
+                "the member {} {conflict}. This node has not started, and {} is unchanged. {UPGRADE_ADVICE}",
+                report.address,
+                config.dir.display()
+            )));
+        }
+    }
+    Ok(())
+}
+
+fn stored_others(config: &Config, me: &Entry) -> Vec<String> {
+    let members = files::load_cluster(&config.dir).into_iter().map(|it| it.address);
+    members.filter(|address| *address != me.address).collect()
+}
+
+/// Asks the other members at startup which cluster they belong to, and returns the addresses at which a foreign node answers.
+/// Fails if a forced recovery has replaced this node's cluster with a new one. `known` is the content of info.yaml.
 pub(crate) fn before_start(config: &Config, known: Option<&Entry>) -> Result<Vec<String>> {
     let identity = ClusterIdentity::load(&config.dir);
     let (Some(me), Some(id)) = (known, identity.id()) else {
@@ -62,8 +93,7 @@ pub(crate) fn before_start(config: &Config, known: Option<&Entry>) -> Result<Vec
         };
         return Err(Error::misuse(format!("{reason}; {advice}")).with_detail(detail));
     }
-    let members = files::load_cluster(&config.dir).into_iter().map(|it| it.address);
-    let others: Vec<String> = members.filter(|address| *address != me.address).collect();
+    let others = stored_others(config, me);
     let connector = Connector::new(None, Vec::new()).secured(config.tls.clone());
     let has_leader = |reports: &[Report]| own_leader(id, reports).is_some();
     let mut survey = connector.survey(&others, Instant::now() + ANSWER_AT_START, has_leader)?;
@@ -72,11 +102,7 @@ pub(crate) fn before_start(config: &Config, known: Option<&Entry>) -> Result<Vec
         ask_named_leaders(&connector, me, &mut survey)?;
     }
     check_not_replaced(id, &successors, &survey.reports, &config.dir)?;
-    let foreign = survey.reports.iter().filter(|report| is_foreign(id, report));
-    Ok(foreign
-        .inspect(|report| warn_of_foreign(me, id, report))
-        .map(|report| report.address.clone())
-        .collect())
+    Ok(update_foreign(Vec::new(), me, Some(id), &survey.reports))
 }
 
 /// The state of the periodic check that asks the other members which cluster they belong to.
@@ -94,10 +120,13 @@ pub(crate) struct MemberChecks {
 }
 
 impl MemberChecks {
-    /// Returns true if the members must be polled again soon, because one has just stopped answering or belongs to another
-    /// cluster.
+    /// Returns true if the members must be polled again soon, because one has just stopped answering, has just connected or is
+    /// foreign.
     pub(crate) fn is_urgent(&self, node: &Instance) -> bool {
-        node.callbacks().has_foreign_members() || self.missed.values().any(|missed| *missed < LOST_AFTER)
+        let foreign = &node.callbacks().foreign;
+        !foreign.is_empty()
+            || foreign.has_unchecked_connection()
+            || self.missed.values().any(|missed| *missed < LOST_AFTER)
     }
 
     pub(crate) fn run(&mut self, node: &Arc<Instance>, status: &Status, slot: &Arc<WakeSlot>) -> Result<()> {
@@ -106,6 +135,7 @@ impl MemberChecks {
             return Ok(());
         }
         let callbacks = node.callbacks();
+        callbacks.foreign.begin_check();
         let (moves, others) = (callbacks.moves(), callbacks.others());
         let others: Vec<String> = others.iter().map(ToString::to_string).collect();
         let connector = node.connector(Metrics::new()).for_call(slot);
@@ -117,9 +147,10 @@ impl MemberChecks {
             ask_named_leaders(&connector, node.me(), &mut survey)?;
         }
         self.surveyed = Some(Instant::now());
-        match callbacks.identity().id() {
-            Some(id) => compare(node, id, &others, &survey),
-            None => learn_identity(node, status, &survey.reports, moves)?,
+        let id = callbacks.identity().id();
+        compare(node, id, &others, &survey);
+        if id.is_none() {
+            learn_identity(node, status, &survey.reports, moves)?;
         }
         note_removal(node, status, &survey.reports);
         Ok(())
@@ -131,7 +162,7 @@ impl MemberChecks {
         let Some(surveyed) = self.surveyed else { return true };
         let callbacks = node.callbacks();
         let is_sent_log = status.role.is_some_and(|role| role != u64::from(Role::Spare)) && !callbacks.is_removed();
-        let pause = if callbacks.has_foreign_members() {
+        let pause = if !callbacks.foreign.is_empty() {
             REFUSING
         } else if self.is_urgent(node) || (is_sent_log && status.leader == 0) {
             URGENT
@@ -219,40 +250,57 @@ fn ask_named_leaders(connector: &Connector, me: &Entry, survey: &mut Survey) -> 
     Ok(())
 }
 
-fn compare(node: &Instance, id: ClusterId, others: &[String], survey: &Survey) {
+fn compare(node: &Instance, id: Option<ClusterId>, others: &[String], survey: &Survey) {
     let (callbacks, reports) = (node.callbacks(), &survey.reports);
-    if let Err(replaced) = check_not_replaced(id, &successors(id, survey, node.config()), reports, node.dir()) {
+    if let Some(id) = id
+        && let Err(replaced) = check_not_replaced(id, &successors(id, survey, node.config()), reports, node.dir())
+    {
         callbacks.lose(replaced);
         // At once, because the engine would go on serving the outdated data to other processes.
         return node.close_listener();
     }
-    // A member that does not answer keeps its mark.
-    let mut foreign = callbacks.foreign_members();
-    foreign.retain(|address| others.contains(address));
-    for report in reports.iter().filter(|report| others.contains(&report.address)) {
-        if !is_foreign(id, report) {
-            foreign.retain(|address| *address != report.address);
-        } else if !foreign.contains(&report.address) {
-            warn_of_foreign(node.me(), id, report);
-            foreign.push(report.address.clone());
+    let mut known = callbacks.foreign.addresses();
+    known.retain(|address| others.contains(address));
+    let of_members = reports.iter().filter(|report| others.contains(&report.address));
+    callbacks.foreign.set(update_foreign(known, node.me(), id, of_members));
+}
+
+/// Returns the addresses of the foreign nodes after `reports`, and logs the new ones. A node that does not answer stays foreign.
+fn update_foreign<'a>(
+    mut foreign: Vec<String>,
+    me: &Entry,
+    id: Option<ClusterId>,
+    reports: impl IntoIterator<Item = &'a Report>,
+) -> Vec<String> {
+    for report in reports {
+        match why_foreign(id, report) {
+            None => foreign.retain(|address| *address != report.address),
+            Some(_) if foreign.contains(&report.address) => {}
+            Some(why) => {
+                log::warn(format_args!("node {} at {} {why}", me.id, me.address));
+                foreign.push(report.address.clone());
+            }
         }
     }
-    callbacks.set_foreign_members(foreign);
+    foreign
 }
 
-/// Returns true if the node that sent `report` belongs to a cluster other than `id`. A node that has no data and knows no other
-/// member does not count, because it opens no raft connections and may be about to join.
-fn is_foreign(id: ClusterId, report: &Report) -> bool {
-    !report.node.is_empty() && report.node.cluster_id().is_some_and(|other| other != id)
-}
-
-fn warn_of_foreign(me: &Entry, id: ClusterId, report: &Report) {
-    let other = report.node.cluster_id().map(|id| id.to_string()).unwrap_or_default();
-    log::warn(format_args!(
-        "node {} at {} belongs to the cluster {id}, but the node at its member's address {} belongs to the cluster {other}. \
-         They do not replicate to each other. Start the node that has the wrong data with an empty data directory",
-        me.id, me.address, report.address
-    ));
+/// Returns a reason if the node that sent `report` belongs to a cluster other than `id`, or runs an incompatible release. The
+/// cluster of a node that has no data and knows no other member does not count, because that node may be about to join.
+fn why_foreign(id: Option<ClusterId>, report: &Report) -> Option<String> {
+    let address = &report.address;
+    match id.zip(report.node.cluster_id()) {
+        Some((id, other)) if other != id && !report.node.is_empty() => Some(format!(
+            "belongs to the cluster {id}, but the node at its member's address {address} belongs to the cluster {other}. They do \
+             not replicate to each other. Start the node that has the wrong data with an empty data directory"
+        )),
+        _ => report.node.check_release().err().map(|conflict| {
+            format!(
+                "does not replicate with the member {address}, because that one {conflict}. What to do: stop the older one and \
+                 its workers, upgrade it, and start it again"
+            )
+        }),
+    }
 }
 
 fn own_leader(id: ClusterId, reports: &[Report]) -> Option<&Report> {

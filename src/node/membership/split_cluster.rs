@@ -103,7 +103,7 @@ impl SplitDetector {
     }
 
     /// A recovery replaces a cluster with a new one. This function logs a warning if this node belongs to the new cluster and
-    /// members of the old one are still running. That can happen because some builds of libdqlitepy 0.2 do not notice a recovery.
+    /// members of the old one are still running. That can happen because go-dqlite does not notice a recovery.
     /// The new cluster keeps running regardless.
     fn warn_of_old_members(&mut self, node: &Arc<Instance>, status: &Status, own: &[Member], slot: &Arc<WakeSlot>) {
         let ours = own.iter().find(|member| member.id == status.leader);

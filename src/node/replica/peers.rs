@@ -16,7 +16,7 @@ pub(super) const QUICK: Duration = Duration::from_secs(2);
 /// The timeout for fetching pages from another member. That member may have to read a megabyte from a busy disk.
 pub(super) const PATIENT: Duration = Duration::from_secs(30);
 
-/// The FAILURE code with which go-dqlite and dqlitepy 0.2 reject a REPLICA request.
+/// The FAILURE code with which go-dqlite rejects a REPLICA request.
 const UNKNOWN_REQUEST: u64 = 1005;
 
 pub(super) struct Peers<'a> {
@@ -34,7 +34,9 @@ impl<'a> Peers<'a> {
 
     pub(super) fn others(&self) -> Vec<Member> {
         let mut members = self.node.members().unwrap_or_default();
-        members.retain(|member| member.id != self.node.me().id);
+        members.retain(|member| {
+            member.id != self.node.me().id && !self.node.callbacks().foreign.contains(&member.address)
+        });
         members
     }
 
@@ -71,8 +73,8 @@ impl<'a> Peers<'a> {
 pub(super) struct Link {
     conn: Conn,
     patience: Duration,
-    /// True if the member has answered that it does not know the REPLICA request, which asks for pages or checksums. Older
-    /// library versions give that answer.
+    /// True if the member has answered that it does not know the REPLICA request, which asks for pages or checksums.
+    /// go-dqlite gives that answer.
     pub(super) is_old: bool,
     /// True after a request has got no answer.
     pub(super) is_broken: bool,

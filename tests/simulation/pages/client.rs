@@ -51,18 +51,6 @@ impl Conn {
 }
 
 impl Connection for Conn {
-    fn checks_fences(&self) -> bool {
-        true
-    }
-
-    fn locks_behind(&self) -> bool {
-        true
-    }
-
-    fn revokes_guesses(&self) -> bool {
-        true
-    }
-
     fn wants_deltas(&self) -> bool {
         self.wants_deltas
     }

@@ -59,7 +59,7 @@ static FUNCTIONS: [Function; 11] = [
         needs_write_lock: true,
         run: |file, token, length| Some(expire(file, token, length).into()),
     },
-    // On a leader of 0.5, only these two count from the start of the term.
+    // Clients of 0.9 call the two functions above by these names.
     Function {
         name: c"dqlitepy_lease_remaining_in_term",
         arguments: 2,

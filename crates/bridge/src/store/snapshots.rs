@@ -281,7 +281,7 @@ extern "C" fn glue_image_prepare(image: &mut Image, storage: &Storage, is_fetche
                 .is_some_and(|room| offer.total > room)
         {
             return Err(Fault::Refused(
-                "a member of go-dqlite or 0.2 needs all databases in one message, which does not fit into this node's memory \
+                "a member of go-dqlite needs all databases in one message, which does not fit into this node's memory \
                  limit. Upgrade that member"
                     .into(),
             ));

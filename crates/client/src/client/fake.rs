@@ -74,7 +74,7 @@ pub(super) enum Fault {
     Elsewhere,
     /// Answers with bytes that are no valid response.
     Babbles,
-    /// Rejects STATUS requests with the same error message as the first builds of libdqlitepy 0.2.0.
+    /// Runs a release that is too old.
     Old,
 }
 
@@ -234,7 +234,10 @@ impl World {
                 message(1, |out| {
                     number(id, out);
                     text(&address, out);
-                    if self.term.is_some() {
+                    if fault == Some(Fault::Old) {
+                        // A profile without flags, expiry and identity.
+                        out.extend([0; 24]);
+                    } else if self.term.is_some() {
                         let identity = "0123456789abcdef".repeat(2);
                         Profile {
                             identity,
@@ -270,9 +273,6 @@ impl World {
                 text("0.9.0", out);
                 number(0, out);
             }),
-            Request::Status if fault == Some(Fault::Old) => {
-                failure(1005, "unknown request 20: unrecognized request type")
-            }
             Request::Index { .. } if me != self.leader => failure(10250, "not leader"),
             Request::Index { listen_ms, .. } if self.committed.is_some() => {
                 self.questions += 1;

@@ -19,7 +19,7 @@ pub use leader::connector::Connector;
 pub use leader::dialer::Local;
 pub use leader::expected::{Expected, Membership};
 pub use leader::inquirer::Opening;
-pub use leader::introduction::introduce;
+pub use leader::introduction::{Introduction, UPGRADE_ADVICE, introduce};
 pub use leader::read_index::{BootClock, ReadIndex};
 pub use leader::survey::{Report, Survey};
 pub use membership::change::assign;

@@ -69,15 +69,10 @@ impl Fence {
         outcome.map(|()| record.is_some_and(matches))
     }
 
-    /// Returns true if a client must not check this fence in place of a leader, because it may freeze between check and commit.
-    pub fn needs_leader(&self) -> bool {
-        self.database == LEASES
-    }
-
     /// Returns the message for a commit that this fence has refused.
     pub fn refusal(&self) -> String {
-        if self.needs_leader() {
-            return "this instance of the program has lost its lease, or the leader is older than 0.4; nothing was changed".to_owned();
+        if self.database == LEASES {
+            return "this instance of the program has lost its lease; nothing was changed".to_owned();
         }
         format!(
             "the database was deleted or replaced after this connection had opened it, according to {}; nothing was changed. \

@@ -116,7 +116,7 @@ impl StoreFigures {
 /// How backups have lately read the folder of `dqlitepy run` from a node. That decides how long deleted files are kept.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum FolderBackups {
-    /// The node is older than 0.6.
+    /// The node does not say.
     #[default]
     Unknown,
     None,

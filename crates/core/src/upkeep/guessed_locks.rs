@@ -4,7 +4,7 @@
 use crate::variation::keeps;
 
 /// The time that a transaction gets between its first read and its first write.
-pub const GRACE_MS: u64 = 250;
+const GRACE_MS: u64 = 250;
 /// The grant and the claim travel for one round trip, and the client may have to fetch pages.
 const ROUND_TRIPS: u64 = 3;
 

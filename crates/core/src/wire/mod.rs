@@ -32,6 +32,7 @@ mod properties;
 #[cfg(test)]
 mod refusals;
 mod refused;
+mod release;
 mod request;
 mod response;
 mod rows;
@@ -50,6 +51,7 @@ pub use files::{Files, Piece};
 pub use params::Params;
 pub use profile::{LeaderPriority, Profile};
 pub use refused::Refused;
+pub use release::{Compatibility, Release};
 pub use request::{When, encode_empty, encode_failure, encode_metrics};
 pub use response::{Response, Role, Update, Writer};
 pub use rows::{End, Rows};

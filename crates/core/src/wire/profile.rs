@@ -5,6 +5,7 @@
 //! therefore costs no extra round trip and is safe with every node.
 
 use super::cursor::{Cursor, Malformed, begin, finish, put_text, put_u64};
+use super::release::Compatibility;
 use super::setup::Setup;
 use super::table::Request;
 
@@ -23,24 +24,16 @@ const NEW: u64 = 1;
 const EMPTY: u64 = 2;
 const TLS: u64 = 4;
 const PLAIN: u64 = 8;
-const FENCES: u64 = 16;
-const HOLDS: u64 = 1 << 20;
-const GUESSES: u64 = 1 << 21;
-const HEADER_FLAGS: u64 = 1 << 22;
-const DELTAS: u64 = 1 << 18;
-const LEASES: u64 = 32;
-const LOCK_BEHIND: u64 = 64;
-const EXTENSIONS: u64 = 1 << 24;
-const NOTE: u64 = 1 << 25;
-const NODE_ID: u64 = 1 << 26;
-const CHAINS: u64 = 1 << 27;
-const SETUP: u64 = 1 << 30;
-const UNCHECKED: u64 = 1 << 33;
-const WHOLE: u64 = 1 << 36;
 const PREFERRED: u64 = 256;
 const URGENT: u64 = 512;
-const ORDERED_FILES: u64 = 4096;
 const CREDENTIALS: u64 = 1 << 16;
+const EXTENSIONS: u64 = 1 << 24;
+const NODE_ID: u64 = 1 << 26;
+const UNCHECKED: u64 = 1 << 33;
+const SINCE_0_9: u64 = 1 << 36;
+const COMPATIBILITY: u64 = 1 << 37;
+/// Features that every compatible node has. Clients of 0.9 test them one by one, so every profile has to announce them.
+const FEATURES: u64 = 16 | 32 | 64 | 4096 | 1 << 18 | 7 << 20 | 1 << 25 | 1 << 27 | 1 << 30;
 
 /// With this many bytes of a client's name, the longest profile fits into GLUE_PROFILE_SIZE.
 const LONGEST_NAME: usize = 39;
@@ -67,14 +60,6 @@ pub struct Profile {
     pub certificate_expiry: Option<u64>,
     /// The node accepts connections without TLS.
     pub accepts_plain: bool,
-    /// The node has the SQL functions for leases. [protocol 5.14]
-    pub serves_leases: bool,
-    /// The node's release knows format 2 of `run --files`.
-    pub orders_files: bool,
-    /// The node's program has set a note. It takes another request, because every connection asks for the profile.
-    pub has_note: bool,
-    /// The node appends its `Setup` to the note, even to an empty one.
-    pub has_setup: bool,
     /// The identity of the node's cluster as text. Empty if the node does not know it.
     pub identity: String,
     pub leader_priority: LeaderPriority,
@@ -84,8 +69,9 @@ pub struct Profile {
     pub client_expiry: Option<(String, u64)>,
     /// The name of each native SQLite extension, and the checksum of its file or 0.
     pub extensions: Vec<(String, u64)>,
-    /// The node's own id, by which a client recognizes it behind a forwarded port. None before 0.7.
+    /// The node's own id, by which a client recognizes it behind a forwarded port.
     pub node_id: Option<u64>,
+    pub compatibility: Compatibility,
 }
 
 impl Profile {
@@ -96,7 +82,6 @@ impl Profile {
         encode_marked(NOTE_MARK, out);
     }
 
-    /// A node before 0.9 answers without a note and a setup.
     pub fn encode_check_request(out: &mut Vec<u8>) {
         encode_marked(CHECK_MARK, out);
     }
@@ -161,18 +146,7 @@ impl Profile {
             (self.is_unchecked, UNCHECKED),
             (self.certificate_expiry.is_some(), TLS),
             (self.accepts_plain, PLAIN),
-            (true, FENCES),
-            (true, HOLDS),
-            (true, GUESSES),
-            (true, HEADER_FLAGS),
-            (true, DELTAS),
-            (true, CHAINS),
-            (true, WHOLE),
-            (self.serves_leases, LEASES),
-            (self.orders_files, ORDERED_FILES),
-            (self.has_note, NOTE),
-            (self.has_setup, SETUP),
-            (true, LOCK_BEHIND),
+            (true, FEATURES | SINCE_0_9 | COMPATIBILITY),
             (self.node_id.is_some(), NODE_ID),
         ];
         put_u64(flags.iter().filter(|(set, _)| *set).map(|(_, bit)| bit).sum(), out);
@@ -194,54 +168,7 @@ impl Profile {
         if let Some(id) = self.node_id {
             put_u64(id, out);
         }
-    }
-
-    /// Returns true if the node that has sent this NODE response serves COMMIT_FENCED.
-    pub fn offers_fences(body: &[u8]) -> bool {
-        Self::has_flag(body, FENCES)
-    }
-
-    /// The same for SNAPSHOT_AT.
-    pub fn offers_holds(body: &[u8]) -> bool {
-        Self::has_flag(body, HOLDS)
-    }
-
-    /// The same for commits with deltas.
-    pub fn offers_deltas(body: &[u8]) -> bool {
-        Self::has_flag(body, DELTAS)
-    }
-
-    /// The same for LOCK_BEHIND.
-    pub fn offers_lock_behind(body: &[u8]) -> bool {
-        Self::has_flag(body, LOCK_BEHIND)
-    }
-
-    /// The same for guessed locks, which yield to writers.
-    pub fn offers_guesses(body: &[u8]) -> bool {
-        Self::has_flag(body, GUESSES)
-    }
-
-    /// The same for the flags in a request's header.
-    pub fn offers_header_flags(body: &[u8]) -> bool {
-        Self::has_flag(body, HEADER_FLAGS)
-    }
-
-    /// The same for whole transactions.
-    pub fn offers_whole(body: &[u8]) -> bool {
-        Self::has_flag(body, WHOLE)
-    }
-
-    /// The same for `When::AfterSuccess`.
-    pub fn offers_chains(body: &[u8]) -> bool {
-        Self::has_flag(body, CHAINS)
-    }
-
-    fn has_flag(body: &[u8], flag: u64) -> bool {
-        let flags = appendix(body)
-            .ok()
-            .flatten()
-            .and_then(|mut from| from.u64("profile flags").ok());
-        flags.is_some_and(|flags| flags & flag != 0)
+        put_u64(self.compatibility.to_word(), out);
     }
 
     /// Decodes a node's description of itself from the body of a NODE response. Returns None if the node has sent no description.
@@ -262,10 +189,6 @@ impl Profile {
             is_unchecked: flags & UNCHECKED != 0,
             certificate_expiry: (flags & TLS != 0).then_some(expiry),
             accepts_plain: flags & PLAIN != 0,
-            serves_leases: flags & LEASES != 0,
-            orders_files: flags & ORDERED_FILES != 0,
-            has_note: flags & NOTE != 0,
-            has_setup: flags & SETUP != 0,
             leader_priority: match flags & (PREFERRED | URGENT) {
                 0 => LeaderPriority::Normal,
                 PREFERRED => LeaderPriority::Preferred,
@@ -280,6 +203,10 @@ impl Profile {
                 extensions(&mut from)?
             },
             node_id: (flags & NODE_ID != 0).then(|| from.u64("own id")).transpose()?,
+            compatibility: match flags & COMPATIBILITY {
+                0 => Compatibility::unstated(flags & SINCE_0_9 != 0),
+                _ => Compatibility::from_word(from.u64("releases")?),
+            },
         }))
     }
 }

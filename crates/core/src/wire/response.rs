@@ -90,7 +90,7 @@ pub struct File<'a> {
     pub data: &'a [u8],
 }
 
-/// A node's answer to STATUS. Only nodes of this library, from 0.2.0 on, send it.
+/// A node's answer to STATUS. Only nodes of this library send it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status<'a> {
     pub id: u64,
@@ -103,8 +103,7 @@ pub struct Status<'a> {
     pub version: &'a [u8],
     /// The name and the size in bytes of each database.
     pub databases: Vec<(&'a [u8], u64)>,
-    /// One little-endian log index for each database in `databases`. No log entry after that index has changed the database. The
-    /// slice is empty if the node runs libdqlitepy 0.2.
+    /// One little-endian log index for each database in `databases`. No log entry after that index has changed the database.
     pub database_versions: &'a [[u8; 8]],
     /// Present if the node has suspended voting because it may have lost acknowledged log entries. On the wire, this field
     /// follows `database_versions`.

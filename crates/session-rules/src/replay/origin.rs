@@ -20,7 +20,7 @@ pub struct Origin {
     pub schema_version: u32,
     /// The log index of the last deletion that the leader remembers, or 0.
     pub deleted_at: u64,
-    /// The leader remembers all deletions after this index. `u64::MAX` for a leader before 0.6.
+    /// The leader remembers all deletions after this index. `u64::MAX` for a leader of go-dqlite.
     pub deletions_since: u64,
 }
 
@@ -37,7 +37,7 @@ impl Origin {
 }
 
 /// Returns how long a new connection waits before it takes the write lock, unless it replays a transaction that held it.
-/// `leader_age` is None for a leader before 0.6.
+/// `leader_age` is None for a leader of go-dqlite.
 pub fn time_to_yield(leader_age: Option<Duration>, has_reconnected: bool, voters: u64) -> Duration {
     match leader_age {
         // A program that has just started its only node should not wait.

@@ -2,7 +2,7 @@
 //!
 //! SQLite ignores `PRAGMA foreign_keys` inside a transaction, and DROP TABLE then deletes the rows that refer to the table. So the
 //! session remembers what its caller has asked for, and switches foreign keys off before such a statement and on before the next
-//! one. Leaders before 0.6 can switch only outside a transaction; inside one, `legacy` protects the rows.
+//! one. Leaders of go-dqlite can switch only outside a transaction; inside one, `legacy` protects the rows.
 
 use std::time::Instant;
 

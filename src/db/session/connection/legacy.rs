@@ -45,7 +45,7 @@ pub(super) fn check_restriction(wanted: Restriction, confirmed: u64, address: &s
         return Ok(());
     }
     Err(Error::misuse(format!(
-        "the node at {address} runs go-dqlite or a libdqlitepy before 0.6, which cannot restrict a session; nothing was \
+        "the node at {address} runs go-dqlite, which cannot restrict a session; nothing was \
          changed. Upgrade all members"
     )))
 }
@@ -181,7 +181,7 @@ impl Connection {
                 CONSTRAINT_FOREIGNKEY,
                 format!(
                     "DROP TABLE would delete or change {others} rows that refer to the table, because a leader that runs \
-                     go-dqlite or a libdqlitepy before 0.6 cannot switch foreign keys off inside a transaction; nothing was \
+                     go-dqlite cannot switch foreign keys off inside a transaction; nothing was \
                      changed. Run PRAGMA foreign_keys = OFF before the transaction"
                 ),
             ))),

@@ -151,15 +151,6 @@ impl Connection {
                 continue;
             }
             match opened.map_err(explain)? {
-                // Leaders before 0.6 keep no receipts if OPEN has further flags.
-                Response::Db { writer: None, .. } if waited_ms != 0 || (seeks_leader && *idle_lock_ms != 0) => {
-                    drop(conn);
-                    let plain = Target {
-                        idle_lock_ms: 0,
-                        ..target.clone()
-                    };
-                    return self.open(&plain, restriction, Duration::ZERO, deadline);
-                }
                 Response::Db {
                     writer,
                     restriction: confirmed,

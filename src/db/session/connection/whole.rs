@@ -124,10 +124,6 @@ impl Answers {
 }
 
 impl Connection {
-    pub(in crate::db::session) fn takes_whole(&self) -> bool {
-        self.keeps_receipts() && self.live.conn.as_ref().is_some_and(|conn| conn.takes_whole)
-    }
-
     /// Runs the transaction, for which `effect` stands. No transaction is open afterwards, unless the connection has to be closed.
     pub(in crate::db::session) fn exec_whole(
         &mut self,

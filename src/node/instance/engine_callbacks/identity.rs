@@ -3,9 +3,11 @@
 use super::EngineCallbacks;
 use crate::client::Identity;
 use crate::error::Result;
+use crate::log;
 use crate::node::config::Goal;
 use crate::node::directory::cluster_identity::ClusterIdentity;
-use crate::node::directory::{files, tls_settings};
+use crate::node::directory::files::{self, Entry};
+use crate::node::directory::tls_settings;
 use crate::node::start::Plan;
 
 impl EngineCallbacks {
@@ -25,6 +27,30 @@ impl EngineCallbacks {
         &self.identity
     }
 
+    /// Writes `info.yaml` and `cluster-id` again if the next start would take the directory for another node's or cluster's. Call
+    /// it only after finding the node's log there.
+    pub(crate) fn restore_identity(&self) -> Result<()> {
+        let is_me = |it: Entry| (it.id, &it.address) == (self.me.id, &self.me.address);
+        let lacks_info = || !files::load_info(&self.dir).is_ok_and(|it| it.is_some_and(is_me));
+        if !(lacks_info() || self.identity.is_lost()) || self.is_dir_gone() {
+            return Ok(());
+        }
+        let _writing = self.moves.lock();
+        let tell = |name| {
+            let dir = self.dir.display();
+            log::warn(format_args!(
+                "{dir}: {name} was missing or damaged, and is written again"
+            ));
+        };
+        if lacks_info() {
+            files::store_info(&self.dir, &self.me).map(|()| tell(files::INFO))?;
+        }
+        if self.identity.is_lost() {
+            self.identity.store_again().map(|()| tell("cluster-id"))?;
+        }
+        Ok(())
+    }
+
     pub(crate) fn has_founded(&self) -> bool {
         *self.plan.lock() == Plan::Bootstrap
     }
@@ -35,7 +61,7 @@ impl EngineCallbacks {
     pub(crate) fn name_cluster(&self, goal: Goal) -> Result<()> {
         let plan = *self.plan.lock();
         match plan {
-            Plan::Bootstrap if self.identity.id().is_none() => self.identity.create(true),
+            Plan::Bootstrap if self.identity.id().is_none() => self.identity.found(),
             Plan::Recover if goal == Goal::Recover => {
                 let members = files::load_cluster(&self.dir).into_iter().chain(self.known.clone());
                 let mut former: Vec<String> = members.map(|member| member.address).collect();
@@ -59,21 +85,5 @@ impl EngineCallbacks {
                 .map(drop),
             _ => Ok(()),
         }
-    }
-
-    pub(crate) fn foreign_members(&self) -> Vec<String> {
-        self.foreign.lock().clone()
-    }
-
-    pub(crate) fn set_foreign_members(&self, addresses: Vec<String>) {
-        *self.foreign.lock() = addresses;
-    }
-
-    pub(crate) fn has_foreign_members(&self) -> bool {
-        !self.foreign.lock().is_empty()
-    }
-
-    pub(crate) fn is_foreign_member(&self, address: &str) -> bool {
-        self.foreign.lock().iter().any(|foreign| foreign == address)
     }
 }

@@ -17,7 +17,7 @@ use crate::node::directory::files::{self, Entry, Join};
 use crate::node::directory::inspect::last_index_of_locked;
 use crate::node::start::Plan;
 use crate::tls::Tls;
-use crate::wire::{Profile, link};
+use crate::wire::{Compatibility, Profile, link};
 
 /// The timeout for opening a raft or heartbeat connection to a peer. Each attempt blocks one thread of the node's thread pool,
 /// which also runs SQL statements. The pool adds a thread when none is idle, up to a limit (vendor/glue/node/thread_pool.c).
@@ -93,6 +93,9 @@ impl engine::Owner for EngineCallbacks {
     }
 
     fn connect(&self, address: &str) -> Reach {
+        if self.foreign.contains(address) {
+            return Reach::Failed;
+        }
         let Ok(address) = Address::parse_peer(address, "peer address") else {
             return Reach::Failed;
         };
@@ -139,6 +142,7 @@ impl engine::Owner for EngineCallbacks {
     fn is_whole(&self, peer: u64, piece: Piece<'_>) -> bool {
         const COMMAND: u16 = 1;
         let checked = match piece {
+            Piece::Message(..) if self.foreign.contains_connected(peer) => return false,
             Piece::Entry(COMMAND, bytes) if !crate::store::is_intact(bytes) => {
                 self.refuse(
                     peer,
@@ -207,10 +211,7 @@ impl engine::Owner for EngineCallbacks {
             certificate_expiry: tls.map(|tls| u64::try_from(tls.not_after()).unwrap_or_default()),
             accepts_plain: tls.is_none_or(Tls::accepts_plain),
             node_id: Some(self.me.id),
-            serves_leases: true,
-            orders_files: true,
-            has_setup: true,
-            has_note: self.note.get().is_some_and(|it| !it.lock().is_empty()),
+            compatibility: Compatibility::default(),
             secret_ids: tls.map(Tls::secret_ids).unwrap_or_default(),
             client_expiry: tls.and_then(Tls::first_client_expiry),
             extensions: self.extensions.get().cloned().unwrap_or_default(),

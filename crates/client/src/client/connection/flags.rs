@@ -11,17 +11,17 @@ const COUNT_CHANGES: u8 = 4;
 
 impl Conn {
     /// Makes the node reset the connection before the next request. If that is not possible, the node closes the database, and the
-    /// request does not run. Returns false if the node is too old for either.
+    /// request does not run. Returns false for go-dqlite, which can do neither.
     pub fn reset_before_next(&mut self, describes_columns: bool) -> bool {
-        if self.takes_flags {
+        if self.is_ours {
             self.next_flags = RESET | if describes_columns { RESET_DESCRIBES } else { 0 };
         }
-        self.takes_flags
+        self.is_ours
     }
 
     /// Asks for the rowid and the number of changed rows in the answer to the next request, which must be a query.
     pub fn count_changes_of_next(&mut self) {
-        if self.takes_flags {
+        if self.is_ours {
             self.next_flags |= COUNT_CHANGES;
         }
     }

@@ -23,7 +23,7 @@ impl Conn {
 
     /// Returns true if the node knows `When::AfterSuccess`, and is not in this process, where single requests are faster.
     pub fn gains_from_chains(&self) -> bool {
-        self.takes_chains && !self.stream.has_shortcut()
+        self.is_ours && !self.stream.has_shortcut()
     }
 
     /// Sends the first requests of a session at once. The next call of each type gets the stored answer.
@@ -105,7 +105,7 @@ impl Conn {
         self.answer(name, deadline)
     }
 
-    /// With `writes`, the node also tests its disk, if its release can.
+    /// With `writes`, the node also tests its disk.
     pub(crate) fn ask_for_note(
         &mut self,
         writes: bool,
@@ -117,23 +117,13 @@ impl Conn {
             Profile::encode_note_request
         };
         self.call_marked(encode, deadline)?;
-        match Profile::decode_note(self.last_body()).map_err(|fault| garbled("LEADER", &fault))? {
-            (_, None) if writes => self.ask_for_note(false, deadline),
-            answer => Ok(answer),
-        }
+        Profile::decode_note(self.last_body()).map_err(|fault| garbled("LEADER", &fault))
     }
 
-    /// Decodes the profile in the last answer, and notes the node's cluster and features.
+    /// Decodes the profile in the last answer, and notes the node's cluster and whether it runs this library.
     pub(crate) fn read_profile(&mut self) -> Result<Option<Profile>, Broken> {
         let profile = Profile::decode(self.last_body()).map_err(|fault| garbled("LEADER", &fault))?;
-        self.checks_fences = Profile::offers_fences(self.last_body());
-        self.holds = Profile::offers_holds(self.last_body());
-        self.takes_chains = Profile::offers_chains(self.last_body());
-        self.takes_whole = Profile::offers_whole(self.last_body());
-        self.takes_flags = Profile::offers_header_flags(self.last_body());
-        self.takes_deltas = Profile::offers_deltas(self.last_body());
-        self.revokes_guesses = Profile::offers_guesses(self.last_body());
-        self.locks_behind = Profile::offers_lock_behind(self.last_body());
+        self.is_ours = profile.is_some();
         let identity = profile.as_ref().and_then(|profile| Identity::parse(&profile.identity));
         self.cluster = Some(identity.map_or(0, |it| it.id.short()));
         Ok(profile)

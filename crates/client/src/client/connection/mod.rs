@@ -60,22 +60,8 @@ pub struct Conn {
     watch: shared_state::Watch,
     /// The cached id of the node's cluster, or None until the node has been asked.
     cluster: Option<u64>,
-    /// Whether the node serves COMMIT_FENCED. Set by `read_profile`.
-    pub checks_fences: bool,
-    /// The same for LOCK_BEHIND.
-    pub locks_behind: bool,
-    /// The same for guessed locks.
-    revokes_guesses: bool,
-    /// Whether the node takes commits with deltas. Set by `read_profile`.
-    takes_deltas: bool,
-    /// The same for SNAPSHOT_AT.
-    pub holds: bool,
-    /// The same for flags in a request's header.
-    pub(crate) takes_flags: bool,
-    /// The same for `When::AfterSuccess`.
-    takes_chains: bool,
-    /// The same for whole transactions.
-    pub takes_whole: bool,
+    /// Whether the node runs this library, and not go-dqlite. Set by `read_profile`.
+    pub is_ours: bool,
     next_flags: u8,
     /// Whether the leader can answer instead. A call then gives up early enough to ask it.
     pub(crate) has_fallback: bool,
@@ -154,14 +140,7 @@ impl Conn {
             version: 0,
             watch: shared_state::Watch::default(),
             cluster: None,
-            checks_fences: false,
-            locks_behind: false,
-            revokes_guesses: false,
-            takes_deltas: false,
-            holds: false,
-            takes_flags: false,
-            takes_chains: false,
-            takes_whole: false,
+            is_ours: false,
             next_flags: 0,
             has_fallback: false,
             runs_statement: false,

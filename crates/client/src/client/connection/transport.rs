@@ -29,22 +29,7 @@ impl Connection for Conn {
     }
 
     #[inline]
-    fn checks_fences(&self) -> bool {
-        self.checks_fences
-    }
-
-    #[inline]
-    fn locks_behind(&self) -> bool {
-        self.locks_behind
-    }
-
-    #[inline]
-    fn revokes_guesses(&self) -> bool {
-        self.revokes_guesses
-    }
-
-    #[inline]
     fn wants_deltas(&self) -> bool {
-        self.takes_deltas && self.is_distant()
+        self.is_distant()
     }
 }

@@ -218,7 +218,7 @@ fn vote_ends(deadline: Instant) -> Instant {
 }
 
 /// Fails unless a follower of the leader at `address` reports the expected cluster id `pinned`. This is the fallback for a leader
-/// that reports no cluster id: go-dqlite and some builds of libdqlitepy 0.2 have no such ids.
+/// that reports no cluster id: go-dqlite has no such ids.
 fn check_followers(
     dialer: &Dialer,
     its_members: &[Member],

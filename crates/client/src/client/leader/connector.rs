@@ -271,12 +271,12 @@ impl Connector {
         let local = local.ok_or_else(|| Error::misuse("there is no node in this process"))?;
         let address = local.address().to_owned();
         let mut conn = Conn::counted(local.dial()?, Arc::clone(&self.dialer.metrics));
-        conn.takes_flags = true;
+        conn.is_ours = true;
         Ok((conn, address))
     }
 
     fn dial_host_node(&self, node: &HostNode, deadline: Instant) -> Result<Conn> {
-        let unused = |why| Err(Error::new(Kind::Stale, format!("the node at {} {why}", node.address)));
+        let unused = |why: &str| Err(Error::new(Kind::Stale, format!("the node at {} {why}", node.address)));
         if self.dialer.local.as_ref().is_some_and(|local| local.is_restarting()) {
             return unused("restarts");
         }
@@ -293,6 +293,9 @@ impl Connector {
             .and_then(|it| it.cluster_id().zip(introduction.cluster_id()));
         if self.choice.excludes(&introduction) || ids.is_some_and(|(ours, theirs)| ours != theirs) {
             return unused("belongs to another cluster");
+        }
+        if let Err(conflict) = introduction.check_release() {
+            return unused(conflict.message());
         }
         // A leader may have founded a cluster of its own, so it has to pass the checks of the search.
         if introduction.leader.as_ref() == Some(&node.address) {

@@ -95,6 +95,7 @@ impl Inquirer {
             contacts.note_occupant(address, node.occupant());
         }
         self.choice.check_node(&node)?;
+        node.check_release()?;
         if self.needs_proof(address) && node.identity.as_ref().is_some_and(|it| !contacts.admits(address, it)) {
             return Err(Error::internal(FOREIGN));
         }

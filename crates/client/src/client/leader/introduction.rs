@@ -6,17 +6,20 @@ use crate::client::connection::cluster_id::{ClusterId, Identity};
 use crate::client::connection::queries::{text, unexpected};
 use crate::client::connection::{Broken, Conn};
 use crate::client::leader::contacts::Occupant;
-use crate::error::Result;
+use crate::error::{Detail, Error, Result};
 use crate::wire::{Profile, Response};
+
+pub const UPGRADE_ADVICE: &str =
+    "What to do: stop all members and workers, install the same release everywhere, and start them all";
 
 /// A node's answer to a LEADER request: who leads, and what the node reports about itself and its cluster.
 #[derive(Clone, Debug)]
 pub struct Introduction {
     /// The leader's address, if the node knows one.
     pub leader: Option<String>,
-    /// True if the node says that it is that leader. Nodes before 0.7 do not say it.
+    /// True if the node says that it is that leader. go-dqlite does not say it.
     pub claims_to_lead: bool,
-    /// The node's description of itself. None if the node sends none, as with go-dqlite and some builds of libdqlitepy 0.2.
+    /// The node's description of itself. None if the node sends none, as with go-dqlite.
     pub profile: Option<Profile>,
     pub identity: Option<Identity>,
 }
@@ -24,6 +27,15 @@ pub struct Introduction {
 impl Introduction {
     pub fn cluster_id(&self) -> Option<ClusterId> {
         self.identity.as_ref().map(|identity| identity.id)
+    }
+
+    /// Fails if the node runs a release with which this one does not work. go-dqlite has no profile, and passes. The message
+    /// follows the node's address.
+    pub fn check_release(&self) -> Result<()> {
+        match self.profile.as_ref().and_then(|it| it.compatibility.conflict()) {
+            Some(conflict) => Err(Error::misuse(conflict).with_detail(Detail::Incompatible)),
+            None => Ok(()),
+        }
     }
 
     pub(super) fn occupant(&self) -> Option<Occupant> {

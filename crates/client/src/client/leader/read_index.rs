@@ -283,7 +283,7 @@ impl ReadIndex {
                         self.find_feed(&mut conn, deadline);
                     }
                     return Err(behind(
-                        "the leader runs go-dqlite or version 0.2, and does not say how much is committed: upgrade it to 0.3",
+                        "the leader runs go-dqlite, and does not say how much is committed: upgrade it",
                     ));
                 }
                 Ok(other) => return Err(behind(unexpected("INDEX", &other).message())),

@@ -15,7 +15,8 @@ use crate::client::connection::interrupt::{Wake, WakeSlot};
 use crate::client::connection::queries::{Member, members};
 use crate::client::leader::contacts::{belongs, is_same};
 use crate::client::leader::inquirer::{Answer, FOREIGN, Found, Inquirer};
-use crate::error::{Error, Kind, Result};
+use crate::client::leader::introduction::UPGRADE_ADVICE;
+use crate::error::{Detail, Error, Kind, Result};
 use crate::fork;
 use crate::limits;
 use crate::sys;
@@ -143,12 +144,23 @@ impl<'a> Search<'a> {
                 }
                 Err(denial) => self.note(reply.from, denial),
             }
-            // A member that is down must not hide that the others refuse this client.
-            let refusals = self.candidates.iter().filter(|candidate| candidate.is_final).count();
-            if refusals > self.candidates.len() / 2 && !self.candidates.iter().any(|candidate| candidate.answered) {
+            if self.is_refused() {
                 return Err(self.no_leader(Kind::Invalid));
             }
         }
+    }
+
+    /// Returns true if waiting is useless. A member that is down must not hide that the others refuse this client.
+    fn is_refused(&self) -> bool {
+        let all = || self.candidates.iter();
+        // Hosts that have missed an upgrade may answer sooner than the healthy ones.
+        let awaits_others = self.has_met_incompatible() && all().any(|it| it.why.is_none());
+        all().filter(|it| it.is_final).count() > all().len() / 2 && !all().any(|it| it.answered) && !awaits_others
+    }
+
+    fn has_met_incompatible(&self) -> bool {
+        let mut reasons = self.candidates.iter().flat_map(|it| &it.why);
+        reasons.any(|why| why.detail() == Detail::Incompatible)
     }
 
     /// Asks the nodes whose next request is due. The most overdue node goes first, so that every node gets its turn although the
@@ -300,6 +312,13 @@ impl<'a> Search<'a> {
         }
         if kind == Kind::Interrupted {
             return Error::new(kind, format!("tried {}{votes}", tried.join("; ")));
+        }
+        if self.has_met_incompatible() && !self.candidates.iter().any(|it| it.answered) {
+            let tried = tried.join("; ");
+            return Error::new(
+                kind,
+                format!("no usable leader found{votes}; tried {tried}. {UPGRADE_ADVICE}"),
+            );
         }
         let mut refusals = self.candidates.iter().filter(|it| it.is_final).flat_map(|it| &it.why);
         if kind == Kind::Invalid && refusals.all(|why| why.kind() == Kind::Misuse) {

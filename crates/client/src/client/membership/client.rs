@@ -194,6 +194,8 @@ impl Client {
                 }
             },
         };
+        node.check_release()
+            .map_err(|error| error.at(format!("cannot add node {id} at {address}; nothing was changed")))?;
         // A node that was a member, or whose joining was interrupted, may know this cluster already. But if it has another
         // leader, one of ours has lost its data, and was in a cluster with it before.
         let is_member = |address: &String| present.iter().any(|member| member.address == *address);

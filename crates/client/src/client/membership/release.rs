@@ -51,8 +51,6 @@ mod tests {
         let fake = Fake::new("VVV");
         let asked = |deadline| has_older_member(&connector(&fake.addresses), "0.8.0", deadline);
         assert!(asked(soon()).unwrap());
-        fake.fault(1, Fault::Old);
-        assert!(asked(soon()).unwrap());
         fake.fault(1, Fault::Closes);
         assert!(
             asked(Instant::now() + ANSWER).is_err(),

@@ -36,7 +36,7 @@ pub(crate) fn take_role(connector: &Connector, me: u64, targets: Targets, deadli
 }
 
 /// Asks the leader to make node `me` a stand-by (a non-voting replica), so that the data has two copies. Does nothing unless the
-/// cluster has two members and `me` is a spare (a member without data). Leaders that run go-dqlite or version 0.2 of this library
+/// cluster has two members and `me` is a spare (a member without data). Leaders that run go-dqlite
 /// do not make this change by themselves.
 pub fn stand_by(connector: &Connector, me: u64, deadline: Instant) -> Result<()> {
     let (mut conn, leader) = connector.leader(deadline)?;

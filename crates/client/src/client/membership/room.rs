@@ -12,7 +12,7 @@ use crate::wire::{Request, Response, Role};
 /// Returns how much more data the cluster can store. The sizes are the smallest among the members that have a copy of
 /// the data. `Room::takes_large` comes from the leader.
 ///
-/// A member counts as having unlimited room if it does not answer. So does a member that runs go-dqlite or libdqlitepy 0.2,
+/// A member counts as having unlimited room if it does not answer. So does a member that runs go-dqlite,
 /// because it cannot report its room.
 pub fn room(connector: &Connector, deadline: Instant) -> Result<Room> {
     let (mut conn, leader) = connector.leader(deadline)?;

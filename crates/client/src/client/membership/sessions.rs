@@ -20,7 +20,6 @@ const FOLLOWER_ANSWER: Duration = Duration::from_secs(3);
 const NO_SESSION: u64 = 12;
 const NO_STATEMENT: u64 = 21;
 const NOT_AUTHORISED: u64 = 23;
-const UNKNOWN_REQUEST: u64 = 1005;
 
 /// The SESSIONS request flag that omits each session's peer, process and statement. This saves the node some system calls.
 const BRIEF: u64 = 1;
@@ -148,16 +147,11 @@ fn sessions_if_supported(conn: &mut Conn, cluster: Option<ClusterId>, deadline: 
     if let Some((its, _)) = node.cluster_id().zip(cluster).filter(|(its, ours)| its != ours) {
         return Err(Error::misuse(format!("it belongs to another cluster, {its}")));
     }
+    node.check_release()?;
     match node.profile {
         Some(_) => ask_sessions(conn, 0, deadline),
-        None => Err(unsupported("go-dqlite or libdqlitepy 0.2")),
+        None => Err(Error::misuse("it runs go-dqlite, which cannot list or end sessions")),
     }
-}
-
-fn unsupported(software: &str) -> Error {
-    Error::misuse(format!(
-        "it runs {software}, which cannot list or end sessions; that needs libdqlitepy 0.3"
-    ))
 }
 
 /// Returns the connected node's sessions other than this connection, without their peer, process and statement details.
@@ -171,9 +165,6 @@ fn ask_sessions(conn: &mut Conn, flags: u64, deadline: Instant) -> Result<Vec<Se
         .map_err(Broken::into_error)?
     {
         Response::Sessions(sessions) => Ok(sessions),
-        Response::Failure {
-            code: UNKNOWN_REQUEST, ..
-        } => Err(unsupported("libdqlitepy 0.2")),
         Response::Failure {
             code: NOT_AUTHORISED,
             message,

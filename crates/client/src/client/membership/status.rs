@@ -19,13 +19,13 @@ const UNKNOWN_REQUEST: u64 = 1005;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     pub metadata: Metadata,
-    /// The node's raft state and databases. None if it runs go-dqlite or a version of this library before 0.2.0.
+    /// The node's raft state and databases. None if it runs go-dqlite.
     pub more: Option<More>,
-    /// The state of the node's page store. None if the node runs go-dqlite or version 0.2 of this library.
+    /// The state of the node's page store. None if the node runs go-dqlite.
     pub store: Option<StoreReport>,
     pub profile: Option<Profile>,
     pub note: Option<String>,
-    /// None before 0.8.
+    /// None if the node runs go-dqlite.
     pub setup: Option<Setup>,
     pub cluster_id: Option<ClusterId>,
     pub recovered_from: Vec<ClusterId>,
@@ -43,8 +43,7 @@ pub struct More {
     pub version: String,
     /// The name of each database and its size in bytes.
     pub databases: Vec<(String, u64)>,
-    /// For each entry of `databases`, a raft log index after which that database has not changed. Empty if the node runs version
-    /// 0.2 of this library.
+    /// For each entry of `databases`, a raft log index after which that database has not changed.
     pub database_versions: Vec<u64>,
     pub doubt: Option<Doubt>,
     /// The id of a voter to which this voter has no working raft connection.
@@ -86,7 +85,7 @@ impl Client {
             Some(_) => store(&mut conn, deadline)?,
             None => None,
         };
-        let (note, setup) = match node.profile.as_ref().is_some_and(|it| it.has_note || it.has_setup) {
+        let (note, setup) = match node.profile.is_some() {
             true => conn.ask_for_note(writes, deadline).map_err(Broken::into_error)?,
             false => (None, None),
         };
@@ -115,8 +114,12 @@ pub fn is_in_doubt(conn: &mut Conn, deadline: Instant) -> Result<bool> {
 }
 
 /// Reports to the leader that node `member` has applied the log up to `applied`, and returns the leader's commit index. Returns
-/// None if the leader does not support INDEX requests.
+/// None if the leader runs go-dqlite.
 pub fn committed_index(leader: &mut Conn, member: u64, applied: u64, deadline: Instant) -> Result<Option<u64>> {
+    // dqlite 1.11 never answers a request that it does not know.
+    if introduce(leader, deadline)?.profile.is_none() {
+        return Ok(None);
+    }
     let request = Request::Index {
         member,
         applied,
@@ -125,7 +128,6 @@ pub fn committed_index(leader: &mut Conn, member: u64, applied: u64, deadline: I
     match leader.call(&request, deadline).map_err(Broken::into_error)? {
         Response::Index { index: 0 } => Err(Error::new(Kind::Stale, "the leader does not send its log to this node")),
         Response::Index { index } => Ok(Some(index)),
-        Response::Failure { code, .. } if code == UNKNOWN_REQUEST => Ok(None),
         Response::Failure { .. } => Err(Error::new(
             Kind::NoLeader,
             "the leader has lost its majority or its leadership",

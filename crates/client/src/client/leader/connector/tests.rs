@@ -36,6 +36,30 @@ fn the_only_node_leads() {
 }
 
 #[test]
+fn nodes_of_an_old_release_are_skipped_also_if_they_claim_to_lead() {
+    let fake = Fake::new("VVV");
+    fake.fault(1, Fault::Old);
+    fake.fault(2, Fault::Old);
+    let error = failed(&connector(&fake.addresses), LONG);
+    assert!(error.message().contains("runs libdqlitepy before 0.9"), "{error}");
+    assert_eq!(error.kind(), Kind::NoLeader);
+    fake.world().leader = 3;
+    for _ in 0..20 {
+        assert_eq!(found(&connector(&fake.addresses), soon()), fake.address(3));
+    }
+}
+
+#[test]
+fn a_search_among_old_nodes_ends_without_waiting() {
+    let fake = Fake::new("VV");
+    fake.fault(1, Fault::Old);
+    fake.fault(2, Fault::Old);
+    let error = failed(&connector(&[fake.address(1), nobody(), fake.address(2)]), LONG);
+    assert_eq!(error.kind(), Kind::Invalid);
+    assert!(error.message().contains("stop all members and workers"), "{error}");
+}
+
+#[test]
 fn a_follower_names_the_leader() {
     let fake = Fake::new("VV");
     assert_eq!(found(&connector(&fake.addresses[1..]), soon()), fake.address(1));

@@ -200,8 +200,8 @@ impl Poll {
             Response::Failure {
                 code: UNKNOWN_REQUEST, ..
             } => Err(Error::misuse(
-                "the leader runs go-dqlite or version 0.2, and tells changes only to voters and stand-bys: \
-                 open the session on such a node, or upgrade the leader to 0.3",
+                "the leader runs go-dqlite, and tells changes only to voters and stand-bys: \
+                 open the session on such a node, or upgrade the leader",
             )),
             other => Err(unexpected("STATUS", &other)),
         }
