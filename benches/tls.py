@@ -38,7 +38,7 @@ class Hosts(Loopback):
 class Cluster(harness.Cluster):
     def __init__(self, program: Path, folder: Path, nodes: int, certificate: Path | None) -> None:
         super().__init__(folder / ("tls" if certificate else "tcp"), nodes, network=Hosts, node=Server)
-        self.program, self.certificate, self.variables = program, certificate, {}
+        self.program, self.certificate, self.variables = program, certificate, {"DQLITEPY_REQUIRE_TLS": "no"}
         if certificate:
             self.variables = {"DQLITEPY_TLS_CERT": str(certificate), "DQLITEPY_TLS_KEY": str(certificate.with_suffix(".key"))}
         for node in self.nodes:

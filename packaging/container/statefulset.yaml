@@ -95,8 +95,12 @@ spec:
             # Keep this list when you scale: further pods join through it.
             - name: DQLITEPY_CLUSTER
               value: dqlitepy-0.$(DOMAIN):9001,dqlitepy-1.$(DOMAIN):9001,dqlitepy-2.$(DOMAIN):9001
-            - name: DQLITEPY_BOOTSTRAP
-              value: unanimous
+            # kubectl create secret generic dqlitepy --from-file=cluster.secret
+            - name: DQLITEPY_TLS_SECRET
+              valueFrom:
+                secretKeyRef:
+                  name: dqlitepy
+                  key: cluster.secret
             # A program's own image lacks these. Without the first, its data would not be on the volume.
             - name: DQLITEPY_DIR
               value: /var/lib/dqlitepy/node

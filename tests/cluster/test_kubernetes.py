@@ -61,6 +61,9 @@ class StatefulSet:
         fields = {"metadata.name": pod.name.partition(".")[0], "metadata.namespace": "test"}
         variables = dict(it.split("=") for it in instruction("ENV"))
         for it in CONTAINER["env"]:
+            if secret := it.get("valueFrom", {}).get("secretKeyRef"):
+                variables[it["name"]] = (self.site.work / secret["key"]).read_text()
+                continue
             value = it["value"] if "value" in it else fields[it["valueFrom"]["fieldRef"]["fieldPath"]]
             variables[it["name"]] = re.sub(r"\$\((\w+)\)", lambda name: variables[name[1]], value)
         return variables
@@ -108,9 +111,12 @@ class StatefulSet:
 
 
 @pytest.fixture
-def stateful_set(site):
+def stateful_set(site, monkeypatch):
     if subprocess.run(["chroot", f"--userspec={USER}", "/", "true"], capture_output=True).returncode:
         pytest.skip("needs root")
+    site.net.is_trusted = False
+    subprocess.run([PROGRAM, "secret", site.work / "cluster.secret"], check=True, capture_output=True)
+    monkeypatch.setenv("DQLITEPY_TLS_SECRET", str(site.work / "cluster.secret"))
     made = StatefulSet(site)
     site.resolve([])
     made.create(*made.pods[: SET["replicas"]])
@@ -127,6 +133,14 @@ def test_the_manifest_has_the_settings_that_the_tests_assume():
     for name, it in MANIFEST.items():
         selector = it["spec"]["selector"]
         assert selector.get("matchLabels", selector) == SET["template"]["metadata"]["labels"], name
+
+
+def test_the_image_does_not_start_without_a_secret(site):
+    site.net.is_trusted = False
+    [pod] = site.add("pod")
+    variables = dict(it.split("=") for it in instruction("ENV")) | {"DQLITEPY_DIR": str(pod.dir), "DQLITEPY_ADDRESS": pod.address}
+    pod.spawn_command(PROGRAM, *json.loads(instruction("CMD")[0]), **variables)
+    assert pod.wait_for_exit() == 1 and "has no certificate" in pod.log()
 
 
 def test_first_start_full_restart_and_a_lost_volume(site, stateful_set):

@@ -32,9 +32,9 @@ def serve_alone(hosts, folder="certs/db1", settings=""):
     hosts.ok(f"dqlitepy {using(folder)} --create db1:9001 app.db 'CREATE TABLE t (a); INSERT INTO t VALUES (1)'")
 
 
-def serve_three(hosts, options=""):
+def serve_three(hosts, options="", settings=""):
     for number in (1, 2, 3):
-        hosts.start(number, f"dqlitepy serve data/db{number} --address db{number}:9001 --cluster {ALL}")
+        hosts.start(number, f"{settings} dqlitepy serve data/db{number} --address db{number}:9001 --cluster {ALL}")
     for number in (1, 2, 3):
         hosts.wait_for_log(number, " serves ")
     wait_for_voters(hosts, f"{options} {ALL}")
@@ -59,7 +59,7 @@ def rights(hosts, folder, number=1):
 
 
 def test_the_steps_of_the_manual_close_the_cluster(hosts):
-    serve_three(hosts)
+    serve_three(hosts, settings="DQLITEPY_REQUIRE_TLS=no")
     hosts.ok(f"dqlitepy --create {ALL} app.db 'CREATE TABLE t (a)'")
     hosts.ok(*CREATE)
 
@@ -70,8 +70,8 @@ def test_the_steps_of_the_manual_close_the_cluster(hosts):
                 hosts.ok(line, number)
             hosts.stop(number)
             hosts.serve(number, serve)
-            # The directory is enough, whichever members use TLS by now.
-            hosts.ok(f"dqlitepy data/db{number} app.db 'INSERT INTO t VALUES (1)'")
+            # With the node's variable the directory is enough, whichever members use TLS by now.
+            hosts.ok(f"{serve.partition('dqlitepy')[0]} dqlitepy data/db{number} app.db 'INSERT INTO t VALUES (1)'")
 
     restart(STEP_1)
     assert hosts.ok(f"dqlitepy {ALL} app.db 'SELECT count(*) FROM t'") == "3\n"
@@ -113,15 +113,18 @@ def test_a_node_stays_closed_without_the_setting(hosts):
         hosts.serve(1, f"{settings} dqlitepy serve data/db1")
         return rights(hosts, None)
 
-    hosts.serve(1, "dqlitepy serve data/db1 --address db1:9001")
+    hosts.serve(1, "dqlitepy serve data/db1 --address db1:9001 --require-tls no")
     hosts.ok(*CREATE)
     hosts.ok(STEP_1[0])
-    assert restart() == "all"
+    assert restart() == "none"
     assert restart("DQLITEPY_TLS_PLAIN=1") == "all"
     assert restart() == "none"
     # One start at which the certificates were not mounted.
     hosts.ok("rm data/db1/cluster.crt data/db1/cluster.key")
-    assert restart() == "all"
+    assert restart("DQLITEPY_REQUIRE_TLS=no") == "all"
+    hosts.stop(1)
+    assert "has no certificate" in hosts.run("timeout 20 dqlitepy serve data/db1", 1).stderr
+    hosts.serve(1, "DQLITEPY_REQUIRE_TLS=no dqlitepy serve data/db1")
     hosts.ok(STEP_1[0])
     assert restart() == "none"
 

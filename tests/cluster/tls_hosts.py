@@ -25,6 +25,7 @@ class Hosts:
 
     def __init__(self, site: Site) -> None:
         self.work, self.net = site.work, site.net
+        self.net.is_trusted = False
         self.hosts = dict(enumerate([*site.add("db1", "db2", "db3"), site.client], 1))
 
     def shell(self, line: str) -> list[str]:

@@ -198,7 +198,7 @@ def test_beyond_loopback_a_node_needs_a_certificate(far, way):
         assert re.search(
             "has no certificate.*dqlitepy certs .* require_tls=no", host.log()
         ), host.log()
-        assert not host.dir.exists() or os.listdir(host.dir) == []
+        assert {it.name for it in host.dir.glob("*")} <= {"run.lock"}
     for waiver in (
         {"require_tls": "no"},
         {"before": ["env", "DQLITEPY_REQUIRE_TLS=no"]},

@@ -148,31 +148,6 @@ def test_no_write_is_acknowledged_after_finished_files_were_deleted(tmp_path, pr
         hosts.verify()
 
 
-def test_a_restart_after_a_passing_check_still_requires_tls(tmp_path):
-    with Cluster(tmp_path, 1, node=Server) as cluster:
-        host, name = cluster[1], support.host_and_port(cluster.list)[0]
-        ok("certs", tmp_path / "certs", name)
-        shutil.copytree(tmp_path / "certs" / name, host.dir, dirs_exist_ok=True)
-        host.serve()
-        host.wait_for_log(" serves ")
-        remove(host, "tls-only")
-        ok("status", "--check", host.dir)
-        host.kill()
-        host.serve()
-        ok("--create", host.dir, "app.db", "CREATE TABLE t(a)")
-        # A plain connection would show nothing, because a node on loopback admits its own user.
-        assert "accepts connections without" not in host.log() and (host.dir / "tls-only").exists()
-
-
-def test_a_deleted_private_key_is_a_fault(tmp_path):
-    with Hosts(tmp_path, 1) as hosts:
-        hosts[1].dir.mkdir(exist_ok=True)
-        (hosts[1].dir / "private.key").write_text("5" * 32)
-        begin(hosts)
-        remove(hosts[1], "private.key")
-        hosts.fails("private.key is missing", "--private")
-
-
 def test_idle_members_replace_their_lost_files(tmp_path):
     with Hosts(tmp_path, 3) as hosts:
         begin(hosts)

@@ -36,7 +36,7 @@ def test_a_service_continues_and_its_invitation_admits_a_host(hosts, tmp_path, r
     execute(*on_first, "activate", second.ready().address)
     assert (active(second).folder / "log").read_text() == "start\n" * 3
     assert not (second.folder / "cache").exists()
-    assert (tmp_path / "second.data/node/tls-only").exists()
+    assert (tmp_path / "second.data/node/cluster.crt").exists()
 
     execute(*on_second, "backup", tmp_path / "store")
     execute(*on_second, "restore", "--database=app.db", "--output", tmp_path / "restored.db")

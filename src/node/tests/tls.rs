@@ -199,7 +199,6 @@ fn certificates_in_the_directory_secure_the_node() {
         answer.is_some_and(|(kind, _)| kind == 1)
     };
     let write = |name: &str, text: &str| std::fs::write(std::path::Path::new(dir.path()).join(name), text).unwrap();
-    // The node has served without TLS, so its clients have no certificates yet.
     start().unwrap().stop().unwrap();
     write("cluster.crt", &pair.certificate);
     assert!(start().err().unwrap().message().contains("cluster.key"));
@@ -210,16 +209,16 @@ fn certificates_in_the_directory_secure_the_node() {
     std::fs::set_permissions(key, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
     let tls = Tls::new(&presenting(pair)).unwrap();
     let node = start().unwrap();
-    assert!(leads(None) && leads(Some(&tls)));
+    assert!(!leads(None) && leads(Some(&tls)));
     node.stop().unwrap();
-    // The operator decides, and the directory remembers it.
+    // The setting holds only while it is given.
     node.configure(|config| {
-        config.accepts_plain = Some(false);
+        config.accepts_plain = Some(true);
         Ok(())
     })
     .unwrap();
     node.start().unwrap();
-    assert!(!leads(None) && leads(Some(&tls)));
+    assert!(leads(None) && leads(Some(&tls)));
     node.stop().unwrap();
     let node = start().unwrap();
     assert!(!leads(None) && leads(Some(&tls)));
