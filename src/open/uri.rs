@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use percent_encoding::percent_decode_str;
+
 use crate::error::{Error, Result};
 use crate::node::settings::Value;
 
@@ -67,15 +69,7 @@ impl Uri {
 }
 
 fn decode(text: &str, name: &str) -> Result<String> {
-    let mut parts = text.split('%');
-    let mut bytes = Vec::from(parts.next().unwrap_or_default());
-    for part in parts {
-        let escape = part.split_at_checked(2).filter(|_| !part.starts_with('+'));
-        let decoded = escape.and_then(|(digits, rest)| Some((u8::from_str_radix(digits, 16).ok()?, rest)));
-        let (byte, rest) = decoded.unwrap_or((b'%', part));
-        bytes.push(byte);
-        bytes.extend(rest.bytes());
-    }
-    let decoded = String::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
+    let decoded = percent_decode_str(text).decode_utf8().ok();
+    let decoded = decoded.filter(|text| !text.contains('\0')).map(String::from);
     decoded.ok_or_else(|| Error::invalid(format!("{name} in the URI contains a NUL, or is not UTF-8")))
 }

@@ -39,8 +39,6 @@ ORDINARY = {
     "tabs": (PLAIN.replace(",", "\t"), "separator tab"),
     "sep": ("sep=;\r\n" + SEMICOLONS, "separator ';'"),
     "sep with a mark": ('\ufeff"sep=;"\n' + SEMICOLONS, "separator ';'"),
-    "windows-1252": (PLAIN.encode("cp1252"), "Windows-1252"),
-    "utf-16 without a mark": (PLAIN.encode("utf-16-le"), "UTF-16LE"),
     "title": ("People\n" + PLAIN, "title in line 1"),
     "padded titles": ("People,,\n,,\n" + PLAIN, "titles in lines 1 to 2"),
     "titles with commas": ("People, all\nExported,today\n\n" + PLAIN, "titles in lines 1 to 2"),
@@ -79,12 +77,56 @@ def test_ordinary_files(load, name, options):
         ('"Q1" report\na,b\n1,2\n', "--skip 1", [{"a": "1", "b": "2"}]),
         ('a,b\n"x" y,2\n', "--quote none", [{"a": '"x" y', "b": "2"}]),
         ('a\tb\n"x\ny"\t"say ""hi"""\n', "", [{"a": "x\ny", "b": 'say "hi"'}]),
-        ("a,b\n1,Москва\n".encode("cp1251"), "--encoding windows-1251", [{"a": "1", "b": "Москва"}]),
+        ("a\n\ufffd\n".encode("utf-16"), "", [{"a": "\ufffd"}]),
+        ("a\nDvořák\n".encode("utf-8-sig"), "--encoding windows-1250", [{"a": "Dvořák"}]),
     ],
 )
 def test_headers_and_options(load, content, options, expected):
     done, rows = load(content, options)
     assert (done.returncode, rows) == (0, expected), done.stderr
+
+
+@pytest.mark.parametrize(
+    ("name", "encoding"),
+    [
+        ("Dvořák", "windows-1250"),
+        ("Erdős", "windows-1250"),
+        ("Szűcs", "iso-8859-2"),
+        ("Yıldız Erdoğan", "windows-1254"),
+        ("Jörg", "windows-1252"),
+        ("Jörg", "macintosh"),
+        ("Чехов", "windows-1251"),
+        ("山田", "shift_jis"),
+        ("Dvořák", "utf-16le"),
+    ],
+)
+def test_an_encoding_is_named_and_never_guessed(load, name, encoding):
+    content = f"id,name\n1,{name}\n".encode(encoding)
+    done, rows = load(content)
+    assert (done.returncode, rows) == (1, None), done.stderr
+    assert f"line {1 if encoding == 'utf-16le' else 2} " in done.stderr and "--encoding" in done.stderr
+    done, rows = load(content, f"--csv --encoding {encoding}")
+    assert (done.stderr, rows) == ("", [{"id": "1", "name": name}])
+
+
+def test_bytes_that_the_named_encoding_lacks_are_refused(load):
+    done, rows = load(b"a,b\n1,2\n3,\x81\x30\x20\n", "--encoding gb18030")
+    assert (done.returncode, rows) == (1, None)
+    assert "line 3 is not gb18030" in done.stderr
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16", "gb18030"])
+def test_characters_may_span_the_blocks_that_are_read(load, encoding):
+    text = "".join(random.Random(chosen_seed(encoding)).choices("ař山😀", k=150_000))
+    assert load(f"a\n{text}".encode(encoding), f"--encoding {encoding}")[1] == [{"a": text}]
+
+
+def test_a_pipe_with_a_late_accent_stores_nothing(alone, tmp_path):
+    (tmp_path / "t.csv").write_bytes((MANY + "2,Dvořák\n").encode("cp1250"))
+    db = ("--create", alone.list, uuid.uuid4().hex)
+    done = run(*db, "CREATE TABLE t(a, b)", f".import '|cat {tmp_path}/t.csv' t")
+    assert done.returncode == 1 and "line 40002 is not UTF-8" in done.stderr
+    assert run(*db, "SELECT count(*) FROM t").stdout == "0\n"
 
 
 @pytest.mark.parametrize("later", ['12" single', "plain"])
@@ -111,11 +153,12 @@ REFUSED = {
     "truncated after an odd quote": ('a,b\n1,5" disk\n2,"cut\noff', "line 3: a quote that begins here is never closed"),
     "late quote": (MANY + '2,"cut', "line 40002"),
     "late NUL": (MANY + "2,\0\n", "line 40002 contains a NUL"),
-    "mixed encodings": (PLAIN.encode() + "Jörg,Köln,1\n".encode("cp1252"), "line 4 is not UTF-8, but line 2 is"),
-    "cyrillic": ("a,b\n1,Москва\n".encode("cp1251"), "--encoding"),
-    "polish": ("a,b\n1,Wrocław\n".encode("cp1250"), "--encoding"),
-    "mac roman": (PLAIN.encode("mac-roman"), "--encoding"),
-    "half a character": (PLAIN.encode("utf-16")[:-1], "middle of a UTF-16 character"),
+    "late accent": (MANY.encode() + "2,Jörg\n".encode("cp1252"), "line 40002 is not UTF-8"),
+    "mixed encodings": (PLAIN.encode() + "Jörg,Köln,1\n".encode("cp1252"), "line 4 is not UTF-8"),
+    "accent after a carriage return": (b"a,b\r1,2\r\xc4,3\r", "line 3 is not UTF-8"),
+    "half a character of utf-8": ("a,b\n1,é".encode()[:-1], "line 2 is not UTF-8"),
+    "half a character of utf-16": (PLAIN.encode("utf-16")[:-1], "line 3 is not UTF-16LE"),
+    "half a surrogate pair": ("a,b\n1,\ud83dx\n".encode("utf-16", "surrogatepass"), "line 2 is not UTF-16LE"),
     "xlsx": (b"PK\x03\x04\x14\0", "save it as CSV"),
     "years without a header": ("Ann,2019,2020\nBob,2001,2005\n", "--header"),
     "decimal commas without a header": ("Ann;1,5;x\nBob;2;y\n", "seems to be data"),

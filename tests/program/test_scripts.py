@@ -112,6 +112,12 @@ def test_scripts_of_other_systems(db: tuple[str, str], tmp_path: Path) -> None:
         assert run(*db, f"SELECT a FROM w{n}").stdout == "ü\n"
 
 
+def test_strings_keep_their_bytes(db: tuple[str, str], tmp_path: Path) -> None:
+    path = tmp_path / "czech.sql"
+    path.write_bytes("SELECT hex('Dvořák');\n".encode("cp1250"))
+    assert bytes.fromhex(run(*db, f".read {path}").stdout).decode("cp1250") == "Dvořák"
+
+
 def test_scripts_that_read_themselves_end(db: tuple[str, str], tmp_path: Path) -> None:
     script = tmp_path / "again.sql"
     script.write_text(f".read {script}\n")

@@ -3,9 +3,10 @@
 //! Like OpenSSL, the parser accepts DER, and PEM with any text around its blocks. It also accepts PEM as it often appears in
 //! environment variables: quoted, with spaces or `\n` as line ends, or base64-encoded as a whole.
 
+use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
+use base64::{Engine, alphabet};
 use der::asn1::AnyRef;
 use der::{Encode, Tag, TagNumber, Tagged};
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use crate::certificate::{elements, first_sequence};
@@ -15,6 +16,13 @@ pub type Problem = &'static str;
 
 const BEGIN: &str = "-----BEGIN ";
 const DASHES: &str = "-----";
+/// Writes padding, and also reads text that has lost it.
+const BASE64: GeneralPurpose = GeneralPurpose::new(
+    &alphabet::STANDARD,
+    GeneralPurposeConfig::new()
+        .with_decode_padding_mode(DecodePaddingMode::Indifferent)
+        .with_decode_allow_trailing_bits(true),
+);
 
 const DAMAGED: Problem = "a block of PEM in it is damaged or cut off";
 const ENCRYPTED: Problem = "it is encrypted; write it without a passphrase (openssl pkey -in KEY -out NEW)";
@@ -103,23 +111,11 @@ fn is_commented_out(before: &str) -> bool {
 pub fn decode_base64(text: &str) -> Option<Vec<u8>> {
     let text = text.trim().trim_matches(['"', '\'']);
     let text = text.replace("\\r", "").replace("\\n", "");
-    let text: String = text.split_whitespace().collect();
-    // rustls offers its decoder only for PEM, and ignores what the bytes mean.
-    let pem = format!("{BEGIN}CERTIFICATE{DASHES}\n{text}\n-----END CERTIFICATE{DASHES}\n");
-    let decoded = CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
-    Some(decoded.to_vec())
+    BASE64.decode(text.split_whitespace().collect::<String>()).ok()
 }
 
 pub fn encode_base64(bytes: &[u8]) -> String {
-    const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let digits = |group: &[u8]| {
-        let bits = group.iter().fold(0, |bits, byte| (bits << 8) | usize::from(*byte)) << (8 * (3 - group.len()));
-        [0, 1, 2, 3].map(|at| match at <= group.len() {
-            true => char::from(DIGITS[(bits >> (18 - 6 * at)) & 63]),
-            false => '=',
-        })
-    };
-    bytes.chunks(3).flat_map(digits).collect()
+    BASE64.encode(bytes)
 }
 
 fn to_der(element: AnyRef<'_>) -> Option<Vec<u8>> {

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use base64::prelude::{BASE64_STANDARD, BASE64_STANDARD_NO_PAD, Engine};
 use dqlitepy_base::failure::{Failure, Result};
-use dqlitepy_rows::Encoding;
+use encoding_rs::UTF_8;
 use percent_encoding::percent_decode_str;
 use ring::hmac;
 use ureq::http::header::{AUTHORIZATION, CONTENT_TYPE};
@@ -85,15 +85,13 @@ fn lines(option: &str, path: &Path) -> Result<Vec<(usize, String)>> {
     File::open(path)
         .and_then(|file| file.take(LARGEST_FILE as u64).read_to_end(&mut bytes))
         .map_err(|error| Failure::new(format!("{option} does not name a readable file: {error}")))?;
-    let decoded = match bytes[..] {
-        [0xff, 0xfe, ..] => Encoding::Utf16Le,
-        [0xfe, 0xff, ..] => Encoding::Utf16Be,
-        _ => Encoding::Utf8,
+    // A byte order mark selects UTF-16.
+    let (text, _, is_malformed) = UTF_8.decode(&bytes);
+    if is_malformed || bytes.len() >= LARGEST_FILE {
+        return Err(Failure::new(format!(
+            "the file of {option} is not a short text in UTF-8 or UTF-16"
+        )));
     }
-    .decode(&bytes);
-    let text = decoded.as_str().filter(|_| bytes.len() < LARGEST_FILE);
-    let text =
-        text.ok_or_else(|| Failure::new(format!("the file of {option} is not a short text in UTF-8 or UTF-16")))?;
     let lines = text
         .lines()
         .map(|line| line.trim_start_matches('\u{feff}').trim().to_owned());

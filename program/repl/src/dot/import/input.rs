@@ -1,17 +1,19 @@
 //! The file of an import as lines of UTF-8. It can be read several times, also if it comes from a pipe.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, BufReader, Read, Seek};
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs::File;
+use std::io::{self, BufReader, Seek};
 use std::path::Path;
 
-use dqlitepy_base::failure::{Cause, Failure, Result};
+use dqlitepy_base::failure::{Cause, Failure, Result, file_failed};
 use dqlitepy_base::terminal::is_interrupted;
-use encoding_rs::{Encoding, UTF_8};
-use encoding_rs_io::DecodeReaderBytesBuilder;
+use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
 
-use super::{encoding, line};
+use super::encoding::{self, Decoded};
+use super::line;
 use crate::sql;
+
+/// Bytes of one read.
+const BLOCK: usize = 64 << 10;
 
 pub(super) struct Input {
     file: File,
@@ -25,7 +27,11 @@ impl Input {
         let is_file = !path.starts_with('|') && Path::new(path).is_file();
         let file = match is_file {
             true => File::open(path),
-            false => copy_to_disk(sql::open(path)?),
+            false => {
+                let (mut stream, folder) = (sql::open(path)?, std::env::temp_dir());
+                let mut copy = tempfile::tempfile_in(&folder).map_err(file_failed(&folder))?;
+                io::copy(&mut stream, &mut copy).map(|_| copy)
+            }
         };
         let sized = file.and_then(|file| Ok((file.metadata()?.len(), file)));
         let (size, file) = sized.map_err(|error| Failure::new(format!("{path}: {error}")))?;
@@ -36,22 +42,17 @@ impl Input {
         })
     }
 
-    /// Sets the encoding, or detects it. `notes` receives what was detected.
+    /// `notes` is told if a byte order mark overrides the `given` encoding.
     pub(super) fn choose_encoding(&mut self, given: Option<&'static Encoding>, notes: &mut Vec<String>) -> Result<()> {
-        self.encoding = encoding::choose(BufReader::new(self.rewound()?), self.size, given, notes)?;
+        self.encoding = encoding::choose(BufReader::new(self.rewound()?), given, notes)?;
         Ok(())
     }
 
     /// Reads from the beginning. All readers share one position, so the previous one must not be used again.
     pub(super) fn lines(&self) -> Result<Lines<'_>> {
-        let decoder = DecodeReaderBytesBuilder::new()
-            .encoding(Some(self.encoding).filter(|encoding| *encoding != UTF_8))
-            .bom_override(true)
-            .utf8_passthru(true)
-            .strip_bom(true)
-            .build(self.rewound()?);
+        let file = BufReader::with_capacity(BLOCK, self.rewound()?);
         Ok(Lines {
-            reader: BufReader::with_capacity(64 << 10, Box::new(decoder)),
+            reader: BufReader::with_capacity(BLOCK, Decoded::new(file, self.encoding)),
             encoding: self.encoding,
             number: 0,
             bytes: 0,
@@ -64,20 +65,8 @@ impl Input {
     }
 }
 
-/// Copies a stream into a temporary file without a name.
-fn copy_to_disk(mut stream: impl Read) -> io::Result<File> {
-    let nanoseconds = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
-    let path = std::env::temp_dir().join(format!("dqlitepy-import-{}-{nanoseconds}", std::process::id()));
-    let mut options = OpenOptions::new();
-    let created = options.read(true).write(true).create_new(true).mode(0o600).open(&path);
-    let mut file = created.map_err(|error| io::Error::other(format!("creating {}: {error}", path.display())))?;
-    fs::remove_file(&path)?;
-    io::copy(&mut stream, &mut file)?;
-    Ok(file)
-}
-
 pub(super) struct Lines<'a> {
-    reader: BufReader<Box<dyn Read + 'a>>,
+    reader: BufReader<Decoded<BufReader<&'a File>>>,
     encoding: &'static Encoding,
     /// The number of the last line that was read, and the bytes up to its end.
     pub(super) number: u64,
@@ -97,21 +86,21 @@ impl Lines<'_> {
             return Ok(None);
         }
         (self.number, self.bytes) = (number, self.bytes + line.len() as u64);
-        // A decoder puts U+FFFD in the place of invalid bytes. Only Unicode files can contain that character themselves.
-        let is_unicode = self.encoding.output_encoding() == UTF_8;
-        match String::from_utf8(line) {
-            Ok(line) if line.contains('\0') => Err(Failure::with_cause(
-                Cause::BadLine,
-                format!("line {number} contains a NUL byte. What to do: check that this is a text file"),
-            )),
-            Ok(line) if is_unicode || !line.contains('\u{fffd}') => Ok(Some(line)),
-            _ => Err(Failure::with_cause(
-                Cause::BadLine,
-                format!(
-                    "line {number} is not {}. What to do: name the file's encoding with --encoding",
-                    self.encoding.name()
-                ),
-            )),
-        }
+        let problem = match String::from_utf8(line) {
+            Ok(line) if !line.contains('\0') => return Ok(Some(line)),
+            Ok(_) => {
+                "contains a NUL byte. What to do: check that this is a text file, or say --encoding utf-16le".to_owned()
+            }
+            Err(_) if [UTF_16LE, UTF_16BE].contains(&self.encoding) => format!(
+                "is not {}. What to do: check that the file is complete, and the name after --encoding",
+                self.encoding.name()
+            ),
+            Err(_) => format!(
+                "is not {}. What to do: name the file's encoding, such as --encoding windows-1252 for Western Europe or \
+                 windows-1250 for Central Europe, or convert it with iconv -t UTF-8",
+                self.encoding.name()
+            ),
+        };
+        Err(Failure::with_cause(Cause::BadLine, format!("line {number} {problem}")))
     }
 }

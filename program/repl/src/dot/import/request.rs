@@ -8,7 +8,7 @@ use crate::dot::arguments::Arguments;
 const USAGE: &str =
     ".import ?--csv? ?--separator X? ?--quote none? ?--encoding NAME? ?--skip N? ?--header? ?--columns A,B? FILE TABLE";
 
-/// The arguments of the command. Settings that are None are detected from the file.
+/// The arguments of the command. The separator and the quotes are detected from the file if they are None.
 pub(super) struct Request {
     pub(super) path: String,
     pub(super) table: String,
