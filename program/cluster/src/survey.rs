@@ -86,6 +86,9 @@ pub struct Answer {
     pub(super) awaits_hosts: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     unreached_voter: Option<u64>,
+    /// Why this program does not work with the node's release.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    incompatible: Option<String>,
     storage: Option<Storage>,
     #[serde(default, skip_serializing, deserialize_with = "Note::parse")]
     pub note: Option<Note>,
@@ -432,10 +435,14 @@ impl Member {
         let id = self.answer.as_ref()?.unreached_voter.filter(|_| self.is_voter())?;
         let other = members
             .iter()
-            .find(|it| it.id == Some(id) && it.reachable && it.is_voter())?;
-        // Another node at that address, or a member of another cluster, is a fault of its own.
+            .find(|it| it.id == Some(id) && it.reachable && it.is_voter() && it.incompatibility().is_none())?;
+        // Another node at that address, another cluster or an incompatible release is a fault of its own.
         let is_same_cluster = other.cluster_id().is_none_or(|its| Some(its) == self.cluster_id());
         (is_same_cluster && other.answering_id().is_none_or(|its| its == id)).then_some(other)
+    }
+
+    pub(super) fn incompatibility(&self) -> Option<&str> {
+        self.answer.as_ref()?.incompatible.as_deref()
     }
 
     pub fn doubt(&self) -> Option<&Doubt> {

@@ -25,6 +25,8 @@ pub enum Fault {
     InDoubt(String),
     /// Holds that cluster's id.
     OtherCluster(String),
+    /// Holds the library's reason.
+    Incompatible(String),
     /// Holds the id of the node that answers at the member's address.
     OtherNode(u64),
     /// Holds the address of a running voter to which it has no working connection.
@@ -49,7 +51,7 @@ impl fmt::Display for Fault {
             Self::DiskFull => f.write_str("has a full disk"),
             Self::DiskFailing => f.write_str("cannot write to its data directory"),
             Self::FilesMissing => f.write_str("has lost its file `pages` or files of its log"),
-            Self::InDoubt(text) => f.write_str(text),
+            Self::InDoubt(text) | Self::Incompatible(text) => f.write_str(text),
             Self::OtherCluster(id) => write!(f, "belongs to another cluster, {id}"),
             Self::OtherNode(id) => write!(f, "leads to another node, {id}"),
             Self::BrokenLink(other) => write!(f, "cannot reach {other}"),
@@ -75,6 +77,7 @@ impl Fault {
             Self::DiskFailing | Self::FilesMissing => "disk fault",
             Self::InDoubt(_) => "in doubt",
             Self::OtherCluster(_) => "other cluster",
+            Self::Incompatible(_) => "incompatible",
             Self::OtherNode(_) => "other node",
             Self::BrokenLink(_) => "broken link",
             Self::NoData | Self::Lags(_) => "catching up",
@@ -99,6 +102,9 @@ impl Fault {
             }
             Self::InDoubt(_) => "It may have lost writes, so it does not vote. Start the members that it waits for.",
             Self::OtherCluster(_) => "Start the node that has the wrong data with an empty data directory.",
+            Self::Incompatible(_) => {
+                "Stop all members and workers that run the older release, upgrade them, and start them again."
+            }
             Self::OtherNode(_) => {
                 "Correct the name or the forwarding of this address. If the member is gone for good, use \
                  `dqlitepy remove CLUSTER MEMBER`."
@@ -310,6 +316,9 @@ pub fn member_fault(member: &Member, members: &[Member]) -> Option<Fault> {
     let leader = leader_of(members);
     if !member.reachable {
         return Some(Fault::Unreachable(leader.is_some()));
+    }
+    if let Some(reason) = member.incompatibility() {
+        return Some(Fault::Incompatible(reason.to_owned()));
     }
     // A spare never votes, and catches up when it gets another role.
     if let Some(doubt) = doubt(member).filter(|_| !member.is_spare()) {

@@ -1,7 +1,7 @@
 //! Tests the edge cases of each consensus rule in isolation. tests/simulation tests the rules together with raft.
 
 use super::timing::LEASE_MS;
-use super::{Beat, Greeting, Rules, Standing, is_lease_request};
+use super::{Beat, Greeting, Rules, Standing};
 
 pub(super) const START: u64 = 10_000;
 const TERM: u64 = 5;

@@ -54,7 +54,7 @@ fn a_search_among_old_nodes_ends_without_waiting() {
     let fake = Fake::new("VV");
     fake.fault(1, Fault::Old);
     fake.fault(2, Fault::Old);
-    let error = failed(&connector(&[fake.address(1), nobody(), fake.address(2)]), LONG);
+    let error = failed(&connector(&[fake.addresses.clone(), vec![nobody()]].concat()), LONG);
     assert_eq!(error.kind(), Kind::Invalid);
     assert!(error.message().contains("stop all members and workers"), "{error}");
 }
