@@ -141,7 +141,8 @@ def test_random_databases_load_equal_from_csv(alone, writer):
         with closing(sqlite3.connect(path)) as file:
             script = [sql for (sql,) in file.execute("SELECT sql FROM sqlite_master WHERE name NOT LIKE 'sqlite%'")]
         script += [f'.import --csv {n}.csv "{name}"' for n, name in enumerate(names)]
-        quiet(*new(alone), *(["BEGIN", *script, "COMMIT"] if seed % 2 else script), ".backup copy.db")
+        done = run(*new(alone), *(["BEGIN", *script, "COMMIT"] if seed % 2 else script), ".backup copy.db")
+        assert done.returncode == 0 and all("was stored as NULL" in line for line in done.stderr.splitlines()), done.stderr
         assert content("copy.db") == content(path), f"seed {seed}"
 
 
@@ -241,6 +242,22 @@ def test_an_empty_field_is_null_only_if_its_row_would_be_refused(db, column, bef
     done = run(*db, schema, ".import --csv --columns ,p,n c.csv c")
     assert quiet(*db, ".mode quote", "SELECT * FROM c") == stored
     assert done.stderr.count("INSERT failed") == 2 - stored.count("\n")
+    assert ('c.csv:1: the empty reference in column "p" was stored as NULL; such values: 2' in done.stderr) == ("NULL" in stored)
+
+
+@pytest.mark.parametrize(("between", "others"), [(60_000, ""), (1, "orphan,nobody\n")], ids=["far", "beside an orphan"])
+def test_an_empty_reference_to_a_later_parent_stays(db, between, others):
+    Path("t.csv").write_text("child,\n" + others + "".join(f"row{n},row{n}\n" for n in range(between)) + ",row0\n")
+    done = run(*db, "CREATE TABLE t(id TEXT PRIMARY KEY, up TEXT REFERENCES t); CREATE INDEX i ON t(up)", ".import --csv t.csv t")
+    assert done.stderr.count("INSERT failed") == others.count("\n") and "NULL" not in done.stderr
+    assert quiet(*db, "SELECT quote(up) FROM t WHERE id = 'child'", "SELECT count(*) FROM t") == f"''\n{between + 2}\n"
+
+
+def test_an_empty_reference_is_null_if_the_empty_key_is_refused(db):
+    Path("t.csv").write_text("2,1\n1,\n,1\n")
+    done = run(*db, "CREATE TABLE t(id INTEGER PRIMARY KEY, up INT REFERENCES t)", ".import --csv t.csv t")
+    assert "t.csv:3: INSERT failed" in done.stderr and "t.csv:2: the empty reference" in done.stderr
+    assert quiet(*db, "SELECT id, quote(up) FROM t") == "1|NULL\n2|1\n"
 
 
 def test_the_empty_lines_of_a_single_column_are_reported(db):
@@ -251,7 +268,9 @@ def test_the_empty_lines_of_a_single_column_are_reported(db):
 def test_a_large_tree_is_imported(db):
     Path("t.csv").write_text("".join(f"{n},{n + 1 if n < 16_000 else ''}\n" for n in range(17_000)))
     table = "CREATE TABLE t(id INTEGER PRIMARY KEY, up INT REFERENCES t); CREATE INDEX i ON t(up)"
-    assert quiet(*db, table, ".import --csv t.csv t", "SELECT count(*), count(up) FROM t") == "17000|16000\n"
+    done = run(*db, table, ".import --csv t.csv t", "SELECT count(*), count(up) FROM t")
+    assert done.stdout == "17000|16000\n"
+    assert done.stderr == 't.csv:16001: the empty reference in column "up" was stored as NULL; such values: 1000\n'
 
 
 def test_a_dump_replaces_its_tables_and_loses_no_children(db):

@@ -6,6 +6,7 @@ use dqlitepy_base::output::quoted_identifier;
 use dqlitepy_base::terminal::warn;
 use dqlitepy_connect::text_rows;
 
+use super::header::Layout;
 use crate::dot::schema::text;
 
 /// The meaning of an empty field that may stand for NULL.
@@ -23,8 +24,11 @@ pub(super) enum Empty {
 pub(super) struct Column {
     pub(super) name: String,
     pub(super) empty: Empty,
-    /// The columns of its own table to which it refers.
-    pub(super) own_keys: Vec<String>,
+    pub(super) refers_to_own_table: bool,
+    /// The file has a row of its own table whose key is empty, to which an empty field may refer.
+    pub(super) has_empty_parent: bool,
+    /// The first line and the number of the empty fields that were stored as NULL.
+    nulls: Option<(u64, u64)>,
     holds_numbers: bool,
     /// The stored values that are no numbers. Empty ones are counted apart, so that they hide no others.
     texts: [Option<Texts>; 2],
@@ -36,8 +40,13 @@ struct Texts {
     count: u64,
 }
 
-/// Describes the columns of `table` that have these names, in their order.
-pub(super) fn describe(session: &Session, table: &str, names: &[Option<String>]) -> Result<Vec<Column>> {
+/// Describes the columns of `table` that the layout fills, in its order. `last_empty` is that of the `Survey`.
+pub(super) fn describe(session: &Session, table: &str, layout: &Layout, last_empty: &[u64]) -> Result<Vec<Column>> {
+    let names = &layout.columns;
+    let is_empty_in_file = |key: &String| {
+        let mut fields = names.iter().zip(last_empty);
+        fields.any(|(name, line)| name.as_ref() == Some(key) && *line > layout.skip)
+    };
     let new = |name: &String| Column {
         name: name.clone(),
         ..Column::default()
@@ -60,11 +69,13 @@ pub(super) fn describe(session: &Session, table: &str, names: &[Option<String>])
             continue;
         };
         column.holds_numbers = is_numeric(declared);
-        if is_enforced == "1" && parent.eq_ignore_ascii_case(table) {
-            column.own_keys.push(key.clone());
-        }
+        let is_own = is_enforced == "1" && parent.eq_ignore_ascii_case(table);
+        column.refers_to_own_table |= is_own;
         if is_optional == "1" {
-            let is_refused = is_enforced == "1" && !key.is_empty() && !has_empty_key(session, parent, key)?;
+            let is_in_file = is_own && is_empty_in_file(key);
+            column.has_empty_parent |= is_in_file;
+            let is_refused =
+                is_enforced == "1" && !key.is_empty() && !is_in_file && !has_empty_key(session, parent, key)?;
             column.empty = column
                 .empty
                 .max(if is_refused { Empty::Null } else { Empty::NullIfRefused });
@@ -105,9 +116,20 @@ impl Column {
         }
     }
 
-    /// Warns of the values that were stored as text.
+    /// Records an empty field that was stored as NULL.
+    pub(super) fn note_null(&mut self, line: u64) {
+        let (first, count) = self.nulls.get_or_insert((line, 0));
+        (*first, *count) = (line.min(*first), *count + 1);
+    }
+
+    /// Warns of the values that were stored as NULL or as text.
     pub(super) fn report(&self, path: &str) {
         let name = quoted_identifier(&self.name);
+        if let Some((line, count)) = self.nulls {
+            warn(&format!(
+                "{path}:{line}: the empty reference in column {name} was stored as NULL; such values: {count}"
+            ));
+        }
         for Texts { first, line, count } in self.texts.iter().flatten() {
             let (wrong, remedy) = match first.is_empty() {
                 true => ("averages", format!("SET {name} = NULL WHERE {name} = ''")),

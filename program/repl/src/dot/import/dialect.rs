@@ -24,6 +24,8 @@ pub(super) struct Survey {
     pub(super) sample: Sample,
     /// For each field, the last line in which it is not empty.
     pub(super) last_values: Vec<u64>,
+    /// For each field, the last line in which it has no character.
+    pub(super) last_empty: Vec<u64>,
     /// The number of records whose fields are all empty, after the first one that has a value.
     pub(super) empty_rows: u64,
     /// The first and last line of the first record whose quotes may have joined rows: a field has line ends and separators.
@@ -269,6 +271,7 @@ fn is_regular(input: &Input, dialect: Dialect, skip: u64) -> Result<bool> {
 fn read_all(input: &Input, records: &mut Records<'_>, dialect: Dialect, skip: u64) -> Result<Survey> {
     let bar = Bar::new("check", Unit::Bytes);
     let (mut last_values, mut spanning, mut empty_rows, mut width) = (Vec::new(), None, 0, 0);
+    let mut last_empty = Vec::new();
     while let Some(record) = records.next()? {
         if record.is_too_wide {
             return Err(Failure::with_cause(
@@ -282,9 +285,12 @@ fn read_all(input: &Input, records: &mut Records<'_>, dialect: Dialect, skip: u6
             ));
         }
         last_values.resize(last_values.len().max(record.fields.len()), 0);
-        for (last, field) in last_values.iter_mut().zip(&record.fields) {
-            if !field.trim().is_empty() {
-                *last = record.line;
+        last_empty.resize(last_values.len(), 0);
+        for (at, field) in record.fields.iter().enumerate() {
+            if field.is_empty() {
+                last_empty[at] = record.line;
+            } else if !field.trim().is_empty() {
+                last_values[at] = record.line;
             }
         }
         width = width.max(record.filled());
@@ -302,6 +308,7 @@ fn read_all(input: &Input, records: &mut Records<'_>, dialect: Dialect, skip: u6
         skip,
         sample: Sample::read(input, dialect, skip)?,
         last_values,
+        last_empty,
         empty_rows,
         spanning,
     })

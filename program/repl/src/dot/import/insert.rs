@@ -5,7 +5,7 @@ use dqlitepy_base::failure::Result;
 use dqlitepy_base::output::quoted_identifier;
 use dqlitepy_base::terminal::{Bar, Unit, warn};
 
-use super::column::{self, Column, Empty};
+use super::column::{Column, Empty};
 use super::header::Layout;
 use super::is_refusal;
 use super::late_check;
@@ -43,17 +43,22 @@ struct Row {
     line: u64,
     bytes: usize,
     values: Vec<Option<String>>,
-    /// The positions of the values that become NULL if the table refuses the row.
+    /// The positions of the empty references. Those that are not NULL yet become so if the table refuses the row.
     optional: Vec<usize>,
 }
 
 type Refused<'r> = Vec<(&'r Row, dqlitepy::Error)>;
 
 impl<'a> Inserter<'a> {
-    pub(super) fn new(session: &'a Session, path: &'a str, table: &'a str, layout: &'a Layout) -> Result<Self> {
-        let targets = column::describe(session, table, &layout.columns)?;
+    pub(super) fn new(
+        session: &'a Session,
+        path: &'a str,
+        table: &'a str,
+        layout: &'a Layout,
+        targets: Vec<Column>,
+    ) -> Self {
         let names: Vec<String> = targets.iter().map(|it| quoted_identifier(&it.name)).collect();
-        Ok(Self {
+        Self {
             session,
             path,
             table,
@@ -64,7 +69,7 @@ impl<'a> Inserter<'a> {
             kept: 0,
             refused: 0,
             last_line: layout.skip,
-        })
+        }
     }
 
     /// `size` is that of the file, for the progress bar.
@@ -80,7 +85,7 @@ impl<'a> Inserter<'a> {
             bytes += row.bytes;
             batch.push(row);
             if bytes >= limit {
-                let done = self.write(&mut batch, records.lines.number, bytes < MOST_WAITING)?;
+                let done = self.write(&batch, records.lines.number, bytes < MOST_WAITING)?;
                 bytes -= batch.drain(..done).map(|row| row.bytes).sum::<usize>();
                 limit = (2 * bytes).clamp(BATCH, MOST_WAITING);
                 // The size changes with the encoding.
@@ -93,7 +98,7 @@ impl<'a> Inserter<'a> {
                 self.path, records.empty_lines
             ));
         }
-        self.write(&mut batch, records.lines.number, false).map(drop)
+        self.write(&batch, records.lines.number, false).map(drop)
     }
 
     /// The record's values for the columns.
@@ -118,9 +123,10 @@ impl<'a> Inserter<'a> {
         let quotes_null = record.bare_empty.first().is_none_or(|at| *at >= expected);
         let may_be_null = |at| quotes_null || record.bare_empty.contains(&at);
         let (mut values, mut optional) = (Vec::with_capacity(self.targets.len()), Vec::new());
-        for ((at, (_, value)), target) in fields.filter(|(_, (column, _))| column.is_some()).zip(&self.targets) {
+        for ((at, (_, mut value)), target) in fields.filter(|(_, (column, _))| column.is_some()).zip(&self.targets) {
             if target.empty != Empty::Text && value.as_deref() == Some("") && may_be_null(at) {
                 optional.push(values.len());
+                value.take_if(|_| target.empty == Empty::Null);
             }
             values.push(value);
         }
@@ -132,30 +138,18 @@ impl<'a> Inserter<'a> {
         }
     }
 
-    /// Replaces the empty references that no parent matches. In a tree, one of the rows may be that parent.
-    fn set_nulls(&mut self, rows: &mut [Row]) {
-        let has_empty = |at: usize| rows.iter().any(|row| row.values[at].as_deref() == Some(""));
-        let with_empty = self.targets.iter().enumerate().filter(|(at, _)| has_empty(*at));
-        let with_empty: Vec<String> = with_empty.map(|(_, it)| it.name.clone()).collect();
-        for target in &mut self.targets {
-            if target.own_keys.iter().any(|key| with_empty.contains(key)) {
-                target.empty = target.empty.min(Empty::NullIfRefused);
-            }
-        }
-        for row in rows {
-            for at in row.optional.extract_if(.., |at| self.targets[*at].empty == Empty::Null) {
-                row.values[at] = None;
-            }
-        }
-    }
-
     /// Inserts the rows of one batch, which end in line `end`, and returns how many it has dealt with. With `may_wait`, it
     /// stops before rows whose parents may still follow.
-    fn write(&mut self, rows: &mut [Row], end: u64, may_wait: bool) -> Result<usize> {
-        self.set_nulls(rows);
+    fn write(&mut self, rows: &[Row], end: u64, may_wait: bool) -> Result<usize> {
         let mut refused = Vec::new();
         let done = self.insert_parts(rows, end, may_wait, &mut refused);
-        let done = done.and_then(|count| self.retry_children(&mut refused).map(|()| count));
+        let done = done.and_then(|count| {
+            self.retry_children(&mut refused, true)?;
+            if self.targets.iter().any(|it| it.has_empty_parent) {
+                self.retry_children(&mut refused, false)?;
+            }
+            Ok(count)
+        });
         refused.sort_by_key(|(row, _)| row.line);
         for (row, failure) in refused {
             self.refused += 1;
@@ -170,7 +164,7 @@ impl<'a> Inserter<'a> {
     }
 
     fn is_tree(&self) -> bool {
-        self.targets.iter().any(|it| !it.own_keys.is_empty())
+        self.targets.iter().any(|it| it.refers_to_own_table)
     }
 
     fn insert_parts<'r>(
@@ -234,21 +228,26 @@ impl<'a> Inserter<'a> {
     fn insert_each<'r>(&mut self, rows: &'r [Row], end: u64, refused: &mut Refused<'r>) -> Result<()> {
         let mut statement = self.session.prepare(&self.sql_for(1))?;
         for (n, row) in rows.iter().enumerate() {
-            refused.extend(self.insert_one(&mut statement, row)?.map(|failure| (row, failure)));
+            refused.extend(
+                self.insert_one(&mut statement, row, true)?
+                    .map(|failure| (row, failure)),
+            );
             self.last_line = rows.get(n + 1).map_or(end, |next| next.line - 1);
         }
         Ok(())
     }
 
     /// Inserts the refused rows whose parents have arrived since, so that one bad row costs no others.
-    fn retry_children(&mut self, refused: &mut Refused<'_>) -> Result<()> {
+    fn retry_children(&mut self, refused: &mut Refused<'_>, awaits_parent: bool) -> Result<()> {
         let mut before = usize::MAX;
         while self.is_tree() && (1..before).contains(&refused.len()) {
             before = refused.len();
             let mut statement = self.session.prepare(&self.sql_for(1))?;
             for at in (0..before).rev() {
                 let (row, failure) = &refused[at];
-                if failure.sqlite_code() == Some(NO_PARENT) && self.insert_one(&mut statement, row)?.is_none() {
+                if failure.sqlite_code() == Some(NO_PARENT)
+                    && self.insert_one(&mut statement, row, awaits_parent)?.is_none()
+                {
                     refused.remove(at);
                 }
             }
@@ -258,12 +257,21 @@ impl<'a> Inserter<'a> {
         Ok(())
     }
 
-    /// Returns the reason if the table refuses the row.
-    fn insert_one(&mut self, statement: &mut Statement<'_>, row: &Row) -> Result<Option<dqlitepy::Error>> {
+    /// Returns the reason if the table refuses the row. With `awaits_parent`, an empty reference stays if its parent may follow.
+    fn insert_one(
+        &mut self,
+        statement: &mut Statement<'_>,
+        row: &Row,
+        awaits_parent: bool,
+    ) -> Result<Option<dqlitepy::Error>> {
         let mut values = row.values.clone();
         statement.bind_all(&values)?;
         let mut outcome = statement.raw_execute();
-        if !row.optional.is_empty() && outcome.as_ref().is_err_and(|it| self.may_continue_after(it)) {
+        let may_wait = awaits_parent && row.optional.iter().any(|at| self.targets[*at].has_empty_parent);
+        let needs_nulls = |error: &dqlitepy::Error| {
+            self.may_continue_after(error) && !(may_wait && error.sqlite_code() == Some(NO_PARENT))
+        };
+        if row.optional.iter().any(|at| values[*at].is_some()) && outcome.as_ref().is_err_and(needs_nulls) {
             for at in &row.optional {
                 values[*at] = None;
             }
@@ -274,22 +282,24 @@ impl<'a> Inserter<'a> {
             Err(failure) if self.may_continue_after(&failure) => return Ok(Some(failure)),
             other => other?,
         };
-        self.note_kept(row.line, &values);
+        self.note_kept(row, &values);
         Ok(None)
     }
 
     fn note_all_kept(&mut self, rows: &[Row], end: u64) {
         for row in rows {
-            self.note_kept(row.line, &row.values);
+            self.note_kept(row, &row.values);
         }
         self.last_line = end;
     }
 
-    fn note_kept(&mut self, line: u64, values: &[Option<String>]) {
+    fn note_kept(&mut self, row: &Row, values: &[Option<String>]) {
         self.kept += 1;
-        for (column, value) in self.targets.iter_mut().zip(values) {
-            if let Some(value) = value {
-                column.note(line, value);
+        for (at, (column, value)) in self.targets.iter_mut().zip(values).enumerate() {
+            match value {
+                Some(value) => column.note(row.line, value),
+                None if row.optional.contains(&at) => column.note_null(row.line),
+                None => {}
             }
         }
     }

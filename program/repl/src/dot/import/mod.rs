@@ -18,6 +18,7 @@ use dqlitepy_base::terminal::{Running, warn};
 
 use super::schema::text;
 use crate::shell::Shell;
+use dialect::Survey;
 use header::Layout;
 use input::Input;
 use insert::Inserter;
@@ -30,7 +31,7 @@ pub(super) fn import(shell: &mut Shell, words: &[String]) -> Result<()> {
     let mut input = Input::open(path)?;
     let _running = Running::session(session);
     let existing = shell.texts(&format!("SELECT name FROM pragma_table_info({})", text(table)))?;
-    let (dialect, layout) = examine(&mut input, &request, &existing).map_err(|failure| {
+    let (survey, layout) = examine(&mut input, &request, &existing).map_err(|failure| {
         let joint = if failure.cause == Cause::BadLine { "," } else { ":" };
         Failure {
             message: format!("{path}{joint} {failure}; nothing was imported"),
@@ -46,8 +47,9 @@ pub(super) fn import(shell: &mut Shell, words: &[String]) -> Result<()> {
             list.join(", ")
         ))?;
     }
-    let is_inside = session.in_transaction();
-    let mut inserter = Inserter::new(session, path, table, &layout)?;
+    let (is_inside, dialect) = (session.in_transaction(), survey.dialect);
+    let targets = column::describe(session, table, &layout, &survey.last_empty)?;
+    let mut inserter = Inserter::new(session, path, table, &layout, targets);
     let outcome = Records::open(&input, dialect, layout.skip).and_then(|records| inserter.run(records, input.size));
     for column in &inserter.targets {
         column.report(path);
@@ -84,7 +86,7 @@ pub(super) fn import(shell: &mut Shell, words: &[String]) -> Result<()> {
 }
 
 /// Checks the file and reports what was detected. `existing` are the table's columns; none if there is no such table.
-fn examine(input: &mut Input, request: &Request, existing: &[String]) -> Result<(Dialect, Layout)> {
+fn examine(input: &mut Input, request: &Request, existing: &[String]) -> Result<(Survey, Layout)> {
     let mut notes = Vec::new();
     input.choose_encoding(request.encoding, &mut notes)?;
     let columns = given_columns(request, existing, &mut notes)?;
@@ -111,7 +113,7 @@ fn examine(input: &mut Input, request: &Request, existing: &[String]) -> Result<
     for note in notes {
         warn(&format!("{}: {note}", request.path));
     }
-    Ok((survey.dialect, layout))
+    Ok((survey, layout))
 }
 
 /// The column of each field according to `--columns` and the table; None if the header has to name them.
