@@ -110,10 +110,11 @@ class Copy:
         begin, *changes, commit = step
         assert (begin["op"], commit["op"], commit["events"]) == ("begin", "commit", len(changes))
         assert {event["position"] for event in step} == {begin["position"]}
-        if begin["step"] <= len(self.steps):
-            assert step == self.steps[begin["step"] - 1]
+        index = begin["step"] - (self.steps[0][0] if self.steps else begin)["step"]
+        assert 0 <= index <= len(self.steps)
+        if index < len(self.steps):
+            assert step == self.steps[index]
             return
-        assert begin["step"] == len(self.steps) + 1
         self.steps.append(step)
         for event in changes:
             self.apply(event)

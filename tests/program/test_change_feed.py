@@ -5,6 +5,7 @@ For another run of `-k stays_equal`, set CHANGES_SEED=7 CHANGES_KILLS=100.
 
 from __future__ import annotations
 
+import json
 import os
 import random
 import signal
@@ -115,7 +116,9 @@ def test_a_step_is_repeated_until_it_is_acknowledged(node: Cluster) -> None:
     assert "no database app.db" in fails(*once)
     sql(node, "CREATE TABLE t(k PRIMARY KEY); CREATE TABLE other(a); INSERT INTO t VALUES (1)")
     assert "no table u" in fails(*once, "--table", "u")
-    assert [event["op"] for event in events(ok(*once))] == ["begin", "commit"]
+    begin, commit = events(ok(*once))
+    assert (begin["op"], commit["op"]) == ("begin", "commit")
+    second, third = begin["step"] + 1, begin["step"] + 2
     sql(node, "INSERT INTO other VALUES (1); INSERT INTO t VALUES (9); DELETE FROM t WHERE k = 9")
     assert ok(*once) == ""
     sql(node, "INSERT INTO t VALUES (2)")
@@ -127,13 +130,32 @@ def test_a_step_is_repeated_until_it_is_acknowledged(node: Cluster) -> None:
     assert "the command ended" in fails(*once, "--exec", "false")
     output = ok(*once, "--exec", "cat")
     assert output.startswith(Path("first").read_text())
-    assert [event.get("step") or event["key"] for event in events(output)] == [2, {"k": 2}, 2, 3, {"k": 3}, 3]
+    assert [event.get("step") or event["key"] for event in events(output)] == [second, {"k": 2}, second, third, {"k": 3}, third]
     assert "belongs to the database app.db" in fails(*once[:2], "other.db", *once[3:])
     assert "follows other tables" in fails(*once[:-2])
     assert ok(*once, "--table", "T") == ""
     assert "https://" in fails(*once, "--webhook", "nothing")
     os.truncate("state/dqlitepy-copy", 8192)
     assert "damaged" in fails(*once)
+
+
+def next_step(node: Cluster, folder: str) -> int:
+    sql(node, "CREATE TABLE IF NOT EXISTS t(a); INSERT INTO t VALUES (1)")
+    return events(ok("changes", node.list, "app.db", "--state", folder, "--once"))[0]["step"]
+
+
+def test_a_new_folder_continues_above_the_old_numbers(node: Cluster) -> None:
+    numbers = [next_step(node, folder) for folder in ("old", "old", "new", "new")]
+    assert numbers == sorted(set(numbers)) and numbers[-1] < 2**53
+
+
+@pytest.mark.parametrize("last", [7, 4_000_000_000_000], ids=["a folder that began at 1", "a clock that was set back"])
+def test_a_folder_counts_on_whatever_the_clock_says(node: Cluster, last: int) -> None:
+    next_step(node, "state")
+    with open("state/dqlitepy-copy", "r+b") as copy:
+        header = json.loads(copy.read(4096)) | {"step": last}
+        os.pwrite(copy.fileno(), json.dumps(header).encode().ljust(4096), 0)
+    assert next_step(node, "state") == last + 1
 
 
 def test_another_cluster_is_an_event(node: Cluster, tmp_path: Path) -> None:

@@ -181,10 +181,13 @@ fn read(
 /// Writes the lines that lead to the mirror's next state, and commits both. A step without events has no lines.
 fn commit_step(options: &Changes, state: &mut State, mut header: Header) -> Result<()> {
     let (path, last, position) = (state.path.clone(), state.header.clone(), header.position());
-    let (failed, is_first, step) = (file_failed(&path), last.step == 0, last.step + 1);
+    let (failed, is_first, time) = (file_failed(&path), last.step == 0, Time::now());
+    // A new folder must continue above the numbers that the consumer has seen, and the log's index restarts after a rebuild.
+    // Later steps only count, so a clock that jumps cannot disturb them. Milliseconds stay exact as a JSON number.
+    let step = if is_first { time.0.max(1) } else { last.step + 1 };
     let mut lines = BufWriter::with_capacity(64 << 10, state.create_lines().map_err(&failed)?);
     let mut out = |line: &str| writeln!(lines, "{line}").map_err(&failed);
-    let time = Time::now().to_string();
+    let time = time.to_string();
     out(
         &json!({"op": "begin", "step": step, "database": options.database, "time": time, "position": position})
             .to_string(),
