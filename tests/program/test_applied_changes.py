@@ -9,6 +9,7 @@ import random
 import re
 import shutil
 import subprocess
+import uuid
 from itertools import product
 from pathlib import Path
 from typing import NamedTuple
@@ -289,6 +290,70 @@ def test_a_script_that_would_break_an_index_is_refused_with_advice_that_works(be
     in_shell("old.db", ok(*command, *done.stderr.partition("What to do: add ")[2].split()))
     check = "INSERT INTO notes_index(notes_index, rank) VALUES ('integrity-check', 1); SELECT v FROM notes_index('red')"
     assert answers("old.db", [check]) == [[b"red"]]
+
+
+SHOP = (
+    "CREATE TABLE t(k INTEGER PRIMARY KEY, v COLLATE NOCASE, w); INSERT INTO t VALUES (1, 'a', 1), (2, 'b', 2);"
+    "CREATE TABLE keyless(v); INSERT INTO keyless VALUES ('a'), ('b'); CREATE TABLE other(a);"
+    "CREATE TRIGGER g AFTER DELETE ON t BEGIN SELECT 1; END;"
+    "CREATE VIRTUAL TABLE words USING fts5(v); INSERT INTO words VALUES ('a');"
+    + "".join(PARTS[name].schema for name in ("counter", "conflict", "search"))
+    + "INSERT INTO counted VALUES (1, 'a'); INSERT INTO notes VALUES (1, 'a'), (2, 'b');"
+)
+UPDATE, REBUILD = "UPDATE t SET v = 'new' WHERE k = 1", "ALTER TABLE t DROP w"
+# What the script does, what has happened to the database meanwhile, and the script's tables.
+CONFLICTS = {
+    "updated twice": (UPDATE, "UPDATE t SET v = 'later' WHERE k = 1"),
+    "only the case": (UPDATE, "UPDATE t SET v = 'A' WHERE k = 1"),
+    "update of a deleted row": (UPDATE, "DELETE FROM t WHERE k = 1"),
+    "deletion of an updated row": ("DELETE FROM t WHERE k = 1", "UPDATE t SET w = 9 WHERE k = 1"),
+    "a key that is taken": ("INSERT INTO t VALUES (3, 'c', 3)", "INSERT INTO t VALUES (3, 'later', 3)"),
+    "other rowids": (
+        "DELETE FROM keyless WHERE v = 'a'",
+        "UPDATE keyless SET rowid = -rowid; UPDATE keyless SET rowid = rowid + 3",
+    ),
+    "a missing table": ("INSERT INTO keyless VALUES ('c')", "DROP TABLE keyless"),
+    "a later row of an altered table": (REBUILD, "INSERT INTO t VALUES (3, 'later', 3)"),
+    "a later value of an altered table": (REBUILD, "UPDATE t SET v = 'later'"),
+    "a later column of an altered table": (REBUILD, "ALTER TABLE t ADD x DEFAULT 1"),
+    "a later index of an altered table": (REBUILD, "CREATE INDEX later ON t(v)"),
+    "a later row of a dropped table": ("DROP TABLE keyless", "INSERT INTO keyless VALUES ('later')"),
+    "a later row of a virtual table": ("DROP TABLE words", "INSERT INTO words VALUES ('later')"),
+    "a later trigger": (UPDATE, "DROP TRIGGER g; CREATE TRIGGER g AFTER DELETE ON t BEGIN SELECT 2; END"),
+    "a name that is taken": ("CREATE TABLE n(a)", "CREATE TABLE n(b)"),
+    "a column that is taken": ("ALTER TABLE t ADD x", "ALTER TABLE t ADD x"),
+    "rows that are not unique": ("CREATE UNIQUE INDEX i ON t(w)", "UPDATE t SET w = 1"),
+    "a later counter": ("UPDATE counted SET v = 'b'", "INSERT INTO counted(v) VALUES (1); DELETE FROM counted WHERE k = 2"),
+    "a later version": ("PRAGMA user_version = 1", "PRAGMA user_version = 2"),
+    "a key that replaces": ("INSERT INTO tags VALUES (1, 'a')", "INSERT INTO tags VALUES (1, 'later')", "tags"),
+    "beside a search index": ("UPDATE notes SET v = 'new'", "UPDATE notes SET v = 'later' WHERE k = 2", "notes"),
+}
+
+
+@pytest.mark.parametrize("name", CONFLICTS)
+def test_a_script_on_a_changed_database_fails_and_changes_nothing(alone, name):
+    change, later, *tables = CONFLICTS[name]
+    command = two_states(SHOP, f"INSERT INTO other VALUES (1); {change}")
+    script = ok(*command, *(f"--table={table}" for table in tables and [*tables, "other"]))
+    in_program(shutil.copy("old.db", "changed.db"), later)
+    for start, succeeds in [("old.db", True), ("changed.db", False)]:
+        for bail in (".bail on\n", ".bail off\n"):
+            done = subprocess.run(["sqlite3", shutil.copy(start, "file.db")], input=bail + script, text=True, capture_output=True)
+            assert (done.returncode == 0) == succeeds, done.stderr
+            db = "--create", alone.list, uuid.uuid4().hex
+            done = run(*db, stdin=f".restore {start}\n{bail}{script}")
+            assert (done.returncode == 0) == succeeds, done.stderr
+            ok(*db, f".backup {db[2]}.db")
+            for result in ("file.db", f"{db[2]}.db"):
+                options = ["--table=t", "--table=other", *(f"--table={it}" for it in tables)] if succeeds else ["--inner-tables"]
+                assert ok("diff", "new.db" if succeeds else start, result, *options) == "No row differs.\n"
+
+
+def test_a_script_keeps_later_changes_of_other_rows():
+    script = ok(*two_states(SHOP, UPDATE))
+    in_program("old.db", "UPDATE t SET v = 'later' WHERE k = 2; INSERT INTO t VALUES (3, 'later', 3)")
+    in_shell("old.db", script)
+    assert answers("old.db", ["SELECT v FROM t"]) == [[b"new"], [b"later"], [b"later"]]
 
 
 def test_statistics_follow():

@@ -181,7 +181,7 @@ pub(crate) fn identity(table: &Table, row: &Row) -> Result<Vec<(String, Value)>>
     }
 }
 
-fn condition(table: &Table, row: &Row, spell: Spell<'_>) -> Result<String> {
+pub(crate) fn condition(table: &Table, row: &Row, spell: Spell<'_>) -> Result<String> {
     let parts = identity(table, row)?
         .into_iter()
         .map(|(expression, value)| format!("{expression} = {}", spell(&value)));

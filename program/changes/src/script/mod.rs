@@ -1,8 +1,9 @@
 //! Writes the script that turns the old state into the new one, including rowids, counters and the order of triggers.
 //!
 //! The difference already contains the effects of triggers and cascades, so the script runs without both. `virtual_tables`
-//! decides the exceptions.
+//! decides the exceptions. The script checks whatever it overwrites or drops, so that it destroys no later change.
 
+mod checks;
 mod output;
 mod virtual_tables;
 
@@ -54,13 +55,14 @@ pub(crate) fn write(states: &Comparison<'_>, selection: &Selection, out: &mut Ou
         .pairs(states)
         .into_iter()
         .partition(|pair| pair.table.is_inner());
-    for old in objects.iter().filter_map(|(_, [old, _])| *old) {
-        script.drop(old.kind, &old.name)?;
+    let replaced = ordinary.iter().filter(|pair| added_columns(pair).is_none());
+    let tables = replaced.filter_map(|pair| states.old.schema.object(Kind::Table, &pair.old?.name));
+    let dropped: Vec<&Object> = objects.iter().filter_map(|(_, [old, _])| *old).chain(tables).collect();
+    for old in &dropped {
+        checks::before_drop(script.out, &states.old, old)?;
     }
-    for pair in ordinary.iter().filter(|pair| added_columns(pair).is_none()) {
-        pair.old
-            .iter()
-            .try_for_each(|old| script.drop(Kind::Table, &old.name))?;
+    for old in dropped {
+        script.drop(old.kind, &old.name)?;
     }
     for pair in ordinary.iter().filter(|pair| pair.new.is_some()) {
         script.table(pair)?;
@@ -71,7 +73,7 @@ pub(crate) fn write(states: &Comparison<'_>, selection: &Selection, out: &mut Ou
         for object in states.new.schema.all(kind) {
             let is_new = created.iter().any(|new| new.kind == kind && new.name == object.name);
             if is_new || contains(&script.rebuilt, &object.table) {
-                script.create(object)?;
+                script.create(kind, &object.name, &object.table, &object.sql)?;
             }
         }
     }
@@ -90,7 +92,8 @@ pub(crate) fn write(states: &Comparison<'_>, selection: &Selection, out: &mut Ou
             _ => {}
         }
     }
-    for (name, _, value) in selection.pragmas(states) {
+    for (name, old, value) in selection.pragmas(states) {
+        script.out.check(&format!("(SELECT * FROM pragma_{name}) = {old}"))?;
         script.out.statement(&format!("PRAGMA {name} = {value}"))?;
     }
     Ok(())
@@ -148,6 +151,14 @@ impl Script<'_, '_> {
             .statement(&format!("DROP {keyword} IF EXISTS {}", quoted_identifier(name)))
     }
 
+    /// Drops a trigger that the script creates again later.
+    fn suspend(&mut self, trigger: &Object) -> Result<()> {
+        if !contains(&self.dropped_triggers, &trigger.name) && !contains(&self.rebuilt, &trigger.table) {
+            checks::before_drop(self.out, &self.states.old, trigger)?;
+        }
+        self.drop(Kind::Trigger, &trigger.name)
+    }
+
     /// Refuses an invalid text that SQLite would alter when it converts it to the old state's encoding.
     fn check_conversion(&self, name: &str, is_invalid: impl FnOnce() -> bool) -> Result<()> {
         if self.states.old.schema.encoding == self.states.new.schema.encoding || !is_invalid() {
@@ -164,24 +175,31 @@ impl Script<'_, '_> {
         self.check_conversion(name, || str::from_utf8(&schema_text::to_bytes(sql)).is_err())
     }
 
-    fn create(&mut self, object: &Object) -> Result<()> {
-        self.check_definition(&object.name, &object.sql)?;
-        self.out.create(&object.name, &object.table, &object.sql)
+    /// CREATE fails if the name is taken, or if later rows violate a unique index. Not every reader stops at an error.
+    fn create(&mut self, kind: Kind, name: &str, table: &str, sql: &str) -> Result<()> {
+        self.check_definition(name, sql)?;
+        let exists = checks::has_object(kind, name, self.states.old.schema.encoding);
+        self.out.check(&format!("NOT {exists}"))?;
+        self.out.create(name, table, sql)?;
+        self.out.check(&exists)
     }
 
     fn table(&mut self, pair: &TablePair<'_>) -> Result<()> {
         let Table { name, sql, .. } = pair.table;
-        self.check_definition(name, sql)?;
         let Some(added) = added_columns(pair) else {
-            self.out.create(name, name, sql)?;
+            self.create(Kind::Table, name, name, sql)?;
             self.rebuilt.push(name.clone());
             return self.rows(&TablePair::created(pair.table));
         };
-        for definition in added {
+        self.check_definition(name, sql)?;
+        let (columns, count) = checks::column_count(pair.table, self.states.old.schema.encoding);
+        for (before, definition) in (count - added.len()..).zip(added) {
+            self.out.check(&format!("{columns} = {before}"))?;
             self.out.statement(&format!(
                 "ALTER TABLE {} ADD COLUMN {definition}",
                 quoted_identifier(name)
             ))?;
+            self.out.check(&format!("{columns} = {}", before + 1))?;
         }
         self.rows(pair)
     }
@@ -202,8 +220,7 @@ impl Script<'_, '_> {
             let is_equal = kept.map(|it| &it.sql).eq(new.iter().map(|it| &it.sql));
             let is_chosen = self.selection.covers(table) || contains(&self.edited, table);
             if contains(&self.rebuilt, table) || (is_chosen && !is_equal) {
-                old.iter()
-                    .try_for_each(|trigger| self.drop(Kind::Trigger, &trigger.name))?;
+                old.iter().try_for_each(|trigger| self.suspend(trigger))?;
                 renewed.push(table.clone());
             }
         }
@@ -212,7 +229,7 @@ impl Script<'_, '_> {
             .schema
             .all(Kind::Trigger)
             .filter(|it| contains(&renewed, &it.table));
-        missing.try_for_each(|trigger| self.create(trigger))
+        missing.try_for_each(|it| self.create(it.kind, &it.name, &it.table, &it.sql))
     }
 
     /// Also sets counters that are equal in both states, if the script's own statements may have changed them.
@@ -229,8 +246,11 @@ impl Script<'_, '_> {
             let name = schema_text::to_value(&table.name);
             let (old, new) = (counter(&states.old, &name)?, counter(&states.new, &name)?);
             let is_chosen = self.selection.covers(&table.name) || self.selection.includes(pair);
-            if (is_chosen && old != new) || contains(&self.edited, &table.name) || contains(&self.rebuilt, &table.name)
-            {
+            let is_touched = contains(&self.edited, &table.name) || contains(&self.rebuilt, &table.name);
+            if (is_chosen && old != new) || is_touched {
+                if !is_touched && let Some(former) = states.old.schema.table(&table.name) {
+                    checks::old_counter(self.out, &states.old, former)?;
+                }
                 let name = literal(&name);
                 self.out
                     .statement(&format!("DELETE FROM {COUNTERS} WHERE name = {name}"))?;
@@ -266,8 +286,14 @@ impl Script<'_, '_> {
         let (running, suspended): (Vec<_>, Vec<_>) = triggers_of(&states.old.schema, &table.name)
             .into_iter()
             .partition(|trigger| contains(&self.running_triggers, &trigger.name));
-        let mut literal = |value: &Value| exact_literal(value, states.old.schema.encoding);
-        let mut sql = |edit: Edit<'_>| edit.sql(table, !running.is_empty(), &mut literal);
+        let encoding = states.old.schema.encoding;
+        let sql = |edit: Edit<'_>| -> Result<String> {
+            let sql = edit.sql(table, !running.is_empty(), &mut |value| exact_literal(value, encoding))?;
+            Ok(match edit {
+                Edit::Delete(before) | Edit::Update(before, _) => sql + &checks::and_values(table, before, encoding),
+                Edit::Insert(_) => sql,
+            })
+        };
         states.changes(pair, Matching::Rowid, |change| {
             let mut values = change.after.iter().flat_map(|row| &row.values);
             self.check_conversion(&table.name, || {
@@ -275,21 +301,24 @@ impl Script<'_, '_> {
             })?;
             if std::mem::take(&mut is_first) {
                 self.edited.push(table.name.clone());
-                suspended
-                    .iter()
-                    .try_for_each(|trigger| self.drop(Kind::Trigger, &trigger.name))?;
+                match pair.old {
+                    // Without OR ABORT, an INSERT would silently replace a later row.
+                    Some(old) if !running.is_empty() && table.replaces_on_conflict() => {
+                        checks::all_rows(self.out, &states.old, old)?;
+                    }
+                    Some(old) => checks::old_counter(self.out, &states.old, old)?,
+                    None => {}
+                }
+                suspended.iter().try_for_each(|trigger| self.suspend(trigger))?;
             }
             let [first, second] = Edit::passes(table, &change);
-            first.into_iter().try_for_each(|edit| self.out.statement(&sql(edit)?))?;
+            first.into_iter().try_for_each(|edit| self.out.edit(&sql(edit)?))?;
             second
                 .into_iter()
                 .try_for_each(|edit| write!(second_pass, "{}\0", sql(edit)?).map_err(scratch_failed))
         })?;
         second_pass.rewind().map_err(scratch_failed)?;
         let mut statements = BufReader::new(second_pass.get_mut()).split(0);
-        statements.try_for_each(|sql| {
-            self.out
-                .statement(&String::from_utf8_lossy(&sql.map_err(scratch_failed)?))
-        })
+        statements.try_for_each(|sql| self.out.edit(&String::from_utf8_lossy(&sql.map_err(scratch_failed)?)))
     }
 }

@@ -1,6 +1,9 @@
 //! Prints statements as one transaction, so that SQLite gets their exact bytes from a shell and from a program.
 //!
 //! Shells remove one CR before each LF, also inside quotes. A program passes the script on as it is.
+//!
+//! Each check that holds adds a row to a temporary table. One that fails is an error, at which most readers stop. `sqlite3`
+//! without `-bail` continues, so the script counts those rows before it commits, and rolls back if one is missing.
 
 use dqlitepy_base::failure::Result;
 use dqlitepy_common::sql::Tokens;
@@ -9,11 +12,16 @@ use crate::render::{self, Lines};
 
 const CRLF: &str = "\r\n";
 const CRLF_FOR_SHELLS: &str = "\r\r\n";
+const CHECKS: &str = "dqlitepy_checks";
+/// The name of the constraint, which SQLite's error shows.
+const DIFFERS: &str = "the database has changed since the state for which this script was made";
 
 pub(crate) struct Output<'a> {
     out: Lines<'a>,
     has_begun: bool,
     needs_shell: bool,
+    /// The rows of `CHECKS` if all checks hold; 0 until that table is created.
+    checks: u64,
 }
 
 /// Prints COMMIT only if `write` succeeds, because the reader of a pipe does not see the exit code.
@@ -23,8 +31,9 @@ pub(crate) fn transaction(write: impl FnOnce(&mut Output<'_>) -> Result<()>) -> 
             out,
             has_begun: false,
             needs_shell: false,
+            checks: 0,
         };
-        let result = write(&mut output);
+        let result = write(&mut output).and_then(|()| output.count_checks());
         let end = match result {
             Ok(()) => "COMMIT",
             Err(_) if output.has_begun => "ROLLBACK",
@@ -40,6 +49,47 @@ impl Output<'_> {
             (self.out)("PRAGMA foreign_keys = OFF;\nBEGIN;")?;
         }
         (self.out)(&format!("{sql};"))
+    }
+
+    fn begin_checks(&mut self) -> Result<()> {
+        if self.checks > 0 {
+            return Ok(());
+        }
+        self.print(&format!(
+            "CREATE TEMP TABLE {CHECKS}(holds CONSTRAINT \"{DIFFERS}\" CHECK (holds IS 1), edits UNIQUE)"
+        ))?;
+        self.add_check("1, total_changes()")
+    }
+
+    /// One row without a trigger needs no statement journal. That would make a search index write, and so alter `changes()`.
+    fn add_check(&mut self, values: &str) -> Result<()> {
+        self.checks += 1;
+        self.statement(&format!("INSERT INTO {CHECKS} VALUES ({values})"))
+    }
+
+    /// Makes the script fail unless `condition` holds at this point.
+    pub(super) fn check(&mut self, condition: &str) -> Result<()> {
+        self.begin_checks()?;
+        self.add_check(&format!("{condition}, NULL"))
+    }
+
+    /// Prints a statement that has to change exactly one row.
+    ///
+    /// A statement that does not compile leaves `changes()` alone. But then it also repeats the number in the column `edits`.
+    pub(super) fn edit(&mut self, sql: &str) -> Result<()> {
+        self.begin_checks()?;
+        self.statement(sql)?;
+        self.add_check(&format!("changes(), total_changes() - {}", self.checks))
+    }
+
+    fn count_checks(&mut self) -> Result<()> {
+        if self.checks == 0 {
+            return Ok(());
+        }
+        self.print(&format!(
+            "INSERT OR ROLLBACK INTO {CHECKS} VALUES ((SELECT count(*) FROM {CHECKS}) = {}, NULL);\nDROP TABLE IF EXISTS temp.{CHECKS}",
+            self.checks
+        ))
     }
 
     /// No spelling of a name with CR LF suits both readers, so such a script fails outside a shell.

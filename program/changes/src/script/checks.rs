@@ -1,0 +1,129 @@
+//! Writes the SQL conditions that hold if a database has what the script expects.
+
+use dqlitepy_base::failure::Result;
+use dqlitepy_base::output::quoted_identifier;
+use dqlitepy_rows::{Database, Encoding, Kind, Object, Row, Table, schema_text};
+
+use super::output::Output;
+use super::{COUNTERS, counter};
+use crate::render::sql::{condition, exact_literal, literal};
+
+fn text(name: &str, encoding: Encoding) -> String {
+    literal(&schema_text::to_value(name), encoding)
+}
+
+/// Returns a query that finds the object.
+fn schema_row(kind: Kind, name: &str, encoding: Encoding) -> String {
+    format!(
+        "SELECT 1 FROM sqlite_master WHERE type = '{}' AND name = {} COLLATE NOCASE",
+        kind.name().trim_start_matches("virtual "),
+        text(name, encoding)
+    )
+}
+
+pub(super) fn has_object(kind: Kind, name: &str, encoding: Encoding) -> String {
+    format!("EXISTS ({})", schema_row(kind, name, encoding))
+}
+
+/// Returns a query for the number of the table's columns, and its expected result. Generated columns do not count.
+pub(super) fn column_count(table: &Table, encoding: Encoding) -> (String, usize) {
+    let query = format!(
+        "(SELECT count(*) FROM pragma_table_info({}))",
+        text(&table.name, encoding)
+    );
+    (query, table.columns.iter().filter(|it| !it.is_generated).count())
+}
+
+/// Returns what has to follow the `condition` of a row, so that the row is found only with these values.
+///
+/// A row value has no limit on its depth, as a chain of AND has.
+pub(super) fn and_values(table: &Table, row: &Row, encoding: Encoding) -> String {
+    let columns = table.columns.iter().zip(&row.values).enumerate();
+    let (names, values): (Vec<_>, Vec<_>) = columns
+        .filter(|(index, (column, _))| !column.is_generated && table.rowid_alias != Some(*index))
+        .map(|(_, (column, value))| {
+            let exactly = if column.collation == "BINARY" {
+                ""
+            } else {
+                " COLLATE BINARY"
+            };
+            (
+                quoted_identifier(&column.name) + exactly,
+                exact_literal(value, encoding),
+            )
+        })
+        .unzip();
+    match names.is_empty() {
+        true => String::new(),
+        false => format!(" AND ({}) IS ({})", names.join(", "), values.join(", ")),
+    }
+}
+
+/// Checks all that is lost when `object` of the `old` state is dropped: its definition, rows, indexes and triggers.
+pub(super) fn before_drop(out: &mut Output<'_>, old: &Database<'_>, object: &Object) -> Result<()> {
+    let Object { kind, name, sql, .. } = object;
+    let (schema, encoding) = (&old.schema, old.schema.encoding);
+    match schema.table(name).filter(|_| *kind == Kind::Table) {
+        // ALTER TABLE may have given an equal table another text.
+        Some(table) => whole_table(out, old, table)?,
+        // The stored text may end with a comment.
+        None => out.check(&format!(
+            "EXISTS ({} AND instr(sql, {}) = 1)",
+            schema_row(*kind, name, encoding),
+            text(sql, encoding)
+        ))?,
+    }
+    if matches!(kind, Kind::Index | Kind::Trigger) {
+        return Ok(());
+    }
+    let is_attached =
+        |it: &&Object| matches!(it.kind, Kind::Index | Kind::Trigger) && it.table.eq_ignore_ascii_case(name);
+    let attached: Vec<&Object> = schema.objects.iter().filter(is_attached).collect();
+    out.check(&format!(
+        "(SELECT count(sql) FROM sqlite_master WHERE type IN ('index', 'trigger') AND tbl_name = {} COLLATE NOCASE) = {}",
+        text(name, encoding),
+        attached.len()
+    ))?;
+    attached.iter().try_for_each(|it| before_drop(out, old, it))?;
+    let mut inner = schema.tables.iter().filter(|it| it.owner.as_ref() == Some(name));
+    inner.try_for_each(|table| whole_table(out, old, table))
+}
+
+fn whole_table(out: &mut Output<'_>, old: &Database<'_>, table: &Table) -> Result<()> {
+    let (columns, expected) = column_count(table, old.schema.encoding);
+    out.check(&format!("{columns} = {expected}"))?;
+    all_rows(out, old, table)
+}
+
+/// Checks that a table has the rows and the counter of the `old` state, and no other rows.
+pub(super) fn all_rows(out: &mut Output<'_>, old: &Database<'_>, table: &Table) -> Result<()> {
+    let (name, encoding) = (quoted_identifier(&table.name), old.schema.encoding);
+    let mut count = 0_u64;
+    for row in old.rows(table) {
+        let row = row?;
+        // Columns can hide the rowid of a table without a key.
+        let identity = condition(table, &row, &mut |value| exact_literal(value, encoding));
+        out.check(&format!(
+            "EXISTS (SELECT 1 FROM {name} WHERE {}{})",
+            identity.as_deref().unwrap_or("1"),
+            and_values(table, &row, encoding)
+        ))?;
+        count += 1;
+    }
+    out.check(&format!("(SELECT count(*) FROM {name}) = {count}"))?;
+    old_counter(out, old, table)
+}
+
+/// A counter that is set back would hand out the ids of deleted rows again.
+pub(super) fn old_counter(out: &mut Output<'_>, old: &Database<'_>, table: &Table) -> Result<()> {
+    if !table.has_autoincrement() {
+        return Ok(());
+    }
+    let encoding = old.schema.encoding;
+    let value = counter(old, &schema_text::to_value(&table.name))?;
+    out.check(&format!(
+        "ifnull((SELECT seq FROM {COUNTERS} WHERE name = {}), 0) = {}",
+        text(&table.name, encoding),
+        value.map_or("0".to_owned(), |value| literal(&value, encoding))
+    ))
+}
