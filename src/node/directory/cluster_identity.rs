@@ -9,8 +9,11 @@ use parking_lot::Mutex;
 use twox_hash::XxHash3_64;
 
 use crate::client::{ClusterId, Identity};
-use crate::error::Result;
+use crate::error::{Error, Result};
+use crate::log;
 use crate::node::directory::files::{self, CLUSTER_ID, REPLACED};
+use crate::raft_log::survey::{Problem, Subject};
+use crate::wire::Release;
 
 /// The last line of the file `cluster-id` while the founding node is the cluster's only member.
 ///
@@ -71,9 +74,58 @@ impl ClusterIdentity {
         text.is_some_and(|it| it.contains(&turn(hosts)))
     }
 
-    /// Generates and stores a random identity for a cluster that has none. `alone` is true if this node is the only member.
+    /// Returns true if this release is the last one that has recorded its run in the file.
+    pub(crate) fn has_own_release(&self) -> bool {
+        let text = files::read_checked(&self.dir, CLUSTER_ID).ok().flatten();
+        text.is_some_and(|it| it.contains(&release_line()))
+    }
+
+    /// Records that this release has run in the directory, if the file is from another release. Every other write does so too.
+    pub(crate) fn note_own_release(&self) -> Result<()> {
+        let Some(stored) = self.stored.lock().clone() else {
+            return Ok(());
+        };
+        let old = files::read_checked(&self.dir, CLUSTER_ID)?.unwrap_or_default();
+        let is_kept = |line: &&str| *line == ALONE || line.starts_with("serves ");
+        let end: String = old.split_inclusive('\n').filter(is_kept).collect();
+        let text = file_text(&stored.identity, &end);
+        match old.contains(&release_line()) || text == old {
+            true => Ok(()),
+            false => files::replace(&self.dir, CLUSTER_ID, &text),
+        }
+    }
+
+    /// Generates and stores the identity of the cluster that this node founds.
+    pub(crate) fn found(&self) -> Result<()> {
+        self.store(Identity::random(), true)
+    }
+
+    /// Generates and stores an identity for an existing cluster that has none. `alone` is true if this node is the only member.
+    /// Fails if the cluster has had one, which is damaged.
     pub(crate) fn create(&self, alone: bool) -> Result<()> {
-        self.store(Identity::random(), alone)
+        damage(&self.dir).map_or(Ok(()), |it| Err(refusal(&self.dir, &it)))?;
+        let identity = Identity::random();
+        let id = identity.id;
+        self.store(identity, alone)?;
+        log::warn(format_args!(
+            "{}: the cluster had no id, and has taken {id}. That is expected after go-dqlite. If the file {CLUSTER_ID} was lost \
+             instead, stop all members, move its copy away, and make the former id its only line",
+            self.dir.display()
+        ));
+        Ok(())
+    }
+
+    /// Returns true if the next start would not find the identity that this node has.
+    pub(crate) fn is_lost(&self) -> bool {
+        let stored = files::read_checked(&self.dir, CLUSTER_ID).map(|text| Some(parse_file(&text?)?.id));
+        // An error may pass, and the check reports it.
+        self.id()
+            .is_some_and(|id| stored.is_ok_and(|stored| stored != Some(id)))
+    }
+
+    pub(crate) fn store_again(&self) -> Result<()> {
+        let stored = self.stored.lock().clone();
+        stored.map_or(Ok(()), |it| self.store(it.identity, it.alone))
     }
 
     pub(crate) fn set(&self, identity: Identity) -> Result<()> {
@@ -101,18 +153,47 @@ impl ClusterIdentity {
     }
 }
 
+/// Returns a problem if the directory has had a cluster id that no file holds any more. It is severe if no other member can supply
+/// the id.
+pub(crate) fn damage(dir: &Path) -> Option<Problem> {
+    const ADVICE: &str = "A running node that knows the id writes the file again for dqlitepy status. Otherwise look for the id in \
+        the first line of the file and of its copy, in a pinned cluster_id, or with dqlitepy backup --list. Move the copy away, \
+        make the id the file's only line, and restart. To take a new id instead, which pinned clients and the backup store \
+        refuse, move both files away";
+    let text = files::read_checked(dir, CLUSTER_ID).ok().flatten();
+    let has_file = dir.join(CLUSTER_ID).exists() || dir.join("cluster-id.copy").exists();
+    (has_file && text.is_none_or(|it| parse_file(&it).is_none())).then(|| Problem {
+        severe: files::load_cluster(dir).len() == 1
+            && matches!((files::has_raft_log(dir), files::load_join(dir)), (Ok(true), Ok(None))),
+        ..Problem::note(CLUSTER_ID, "is damaged or unreadable, and has no valid copy", ADVICE).about(Subject::Other)
+    })
+}
+
+pub(crate) fn refusal(dir: &Path, damage: &Problem) -> Error {
+    let Problem { file, what, advice, .. } = damage;
+    Error::internal(format!("{} {what}. {advice}", dir.join(file).display()))
+}
+
 /// A changed id would isolate the member. This line reveals that change also if the file's copy is lost.
 fn check_line(id: ClusterId) -> String {
     format!("check {:016x}", XxHash3_64::oneshot(id.to_string().as_bytes()))
 }
 
-/// Leaves the check out if the file would become too long, also for earlier releases.
+/// With this line, a member of an incompatible release no longer prevents a start (`member_checks::check_upgrade`).
+fn release_line() -> String {
+    format!("release {}\n", Release::OWN)
+}
+
+/// Leaves the check out, and then the release, if the file would become too long, also for earlier releases.
 fn file_text(identity: &Identity, end: &str) -> String {
-    let checked = format!("{identity}{}\n{end}", check_line(identity.id));
-    match Identity::parse(&checked) {
-        Some(_) => checked,
-        None => format!("{identity}{end}"),
-    }
+    let (check, release) = (check_line(identity.id), release_line());
+    [
+        format!("{identity}{check}\n{release}{end}"),
+        format!("{identity}{release}{end}"),
+    ]
+    .into_iter()
+    .find(|text| Identity::parse(text).is_some())
+    .unwrap_or_else(|| format!("{identity}{end}"))
 }
 
 /// Returns None if the text of `cluster-id` is damaged.
