@@ -123,8 +123,10 @@ impl Database {
         SharedSession::open_for_extension(self.name(), connector, self.timeout.clone())
     }
 
-    pub(super) fn doubt(&self) -> Option<&str> {
-        self.settings.doubt.as_deref()
+    /// Returns why the database must not be used if it is still empty.
+    pub(super) fn doubt(&self) -> Option<String> {
+        let is_reserved = || dqlitepy_common::reserved::refusal(self.name());
+        self.settings.doubt.clone().or_else(is_reserved)
     }
 
     pub(super) fn handover(&self) -> Option<&Arc<Handover>> {

@@ -12,12 +12,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dqlitepy_common::reserved;
 use dqlitepy_session_rules::replay::DEFAULT_LIMIT;
 pub(crate) use nodes::{all_nodes, shut_down};
 use opener::WithoutSqlite;
 use uri::Uri;
 
-use crate::db::{SharedSession, replay_of_environment};
+use crate::db::{Next, SharedSession, replay_of_environment};
 use crate::error::{Error, Result};
 use crate::limits::{self, Timeout};
 use crate::node::settings::unknown;
@@ -44,6 +45,7 @@ pub(crate) fn open(text: &str) -> Result<SharedSession> {
     let settings = settings_of(&mut uri)?;
     let is_shared = is_shared(&settings.cluster, shared)?;
     let session = session_on(&settings.cluster, &settings.database, is_shared)?;
+    check_reserved(&settings, is_shared)?;
     // Markers have a check of their own, and with the key `database` the path names nothing.
     let is_named_by_path = !was_marker(&uri.path) && !uri.has("database");
     if let Some(path) = uri.typed.filter(|_| is_named_by_path && alias != Some(true)) {
@@ -174,6 +176,23 @@ fn check_local_file(path: &Path, settings: &Settings) -> Result<()> {
          empty. What to do: replicate the file with `dqlitepy convert`, or move it away, after load_file if you need its data"
     ));
     Ok(())
+}
+
+/// Refuses a reserved name unless its database exists. Only such a name makes `open` wait for the cluster.
+fn check_reserved(settings: &Settings, is_shared: bool) -> Result<()> {
+    const IS_USED: &str = "SELECT 1 FROM pragma_schema_version, pragma_user_version, pragma_application_id \
+                           WHERE schema_version OR user_version OR application_id";
+    let Some(refusal) = reserved::refusal(&settings.database) else {
+        return Ok(());
+    };
+    let session = Arc::new(session_on(&settings.cluster, &settings.database, is_shared)?);
+    session.set_timeout(settings.timeout_ms)?;
+    let found = session.query(IS_USED).and_then(|rows| rows.step());
+    session.close();
+    match found? {
+        Next::Row => Ok(()),
+        _ => Err(Error::invalid(refusal)),
+    }
 }
 
 fn session_on(cluster: &Cluster, database: &str, is_shared: bool) -> Result<SharedSession> {

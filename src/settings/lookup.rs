@@ -169,21 +169,28 @@ fn check_dir(path: &Path, origin: Option<&Path>, content: &Content) -> Result<Op
 
 /// Checks whether the marker at `path` shares its database with another marker on this host. A marker is a text file that names a
 /// replicated database. `origin` is the path at which this marker was first written. Fails if a marker for the same database still
-/// exists there, because `path` is then a copy. Returns a warning instead if the sharing may be intended.
+/// exists there, because `path` is then a copy. Also fails if the two share it only by their file names. Returns a
+/// warning instead if the sharing may be intended.
 fn check_aliases(path: &Path, origin: Option<&Path>, content: &Content) -> Result<Option<String>> {
     let Some(target) = Target::of(path, content) else {
         return Ok(None);
     };
-    match origin.filter(|origin| target.is_named_by(origin)) {
+    let warning = match origin.filter(|origin| target.is_named_by(origin)) {
         // Hosts without a node of their own may share a file system.
         Some(origin) if target.dir.is_none() && origin.file_name() == path.file_name() => {
-            Ok(Some(target.warning(path, origin)))
+            Some(target.warning(path, origin))
         }
-        Some(origin) => Err(Error::invalid(format!(
-            "it is a copy of {}. A copy holds no data, and a change through it would change the original. Copy data with VACUUM \
+        Some(origin) => {
+            return Err(Error::invalid(format!(
+                "it is a copy of {}. A copy holds no data, and a change through it would change the original. Copy data with VACUUM \
              INTO or SQLite's backup functions, or add the line \"alias = yes\" to open one database at both paths",
-            origin.display()
-        ))),
-        None => Ok(target.record(path, sys::user())),
+                origin.display()
+            )));
+        }
+        None => target.record(path, sys::user()),
+    };
+    match warning {
+        Some(warning) if content.get("database").is_none() => Err(Error::invalid(warning)),
+        warning => Ok(warning),
     }
 }

@@ -141,7 +141,7 @@ def test_a_backup_in_the_place_of_the_marker_is_a_plain_file(path):
 
 
 @pytest.mark.parametrize("has_dir", [True, False])
-def test_two_markers_with_one_default_name_get_a_warning(node, tmp_path, has_dir):
+def test_a_second_marker_with_the_same_default_name_is_refused(node, tmp_path, has_dir):
     connect(marker(tmp_path / "start.db", **node)).execute("PRAGMA schema_version")
     settings = node if has_dir else {"cluster": node["address"]}
     first, second = (tmp_path / folder / f"{tmp_path.name}.db" for folder in "ab")
@@ -150,7 +150,8 @@ def test_two_markers_with_one_default_name_get_a_warning(node, tmp_path, has_dir
         marker(path, **settings)
     with Host(first) as other:
         assert other.sql("PRAGMA dqlitepy_warning") == [("",)]
-    assert f"{second} and {first} name the same database" in warning(second)
+    assert f"{second} and {first} name the same database" in refusal(second)
+    assert "name the same database" in warning(marker(second, database=second.name, **settings))
     assert warning(marker(second, alias="yes", **settings)) == ""
     first.unlink()
     assert warning(marker(second, **settings)) == ""

@@ -172,12 +172,19 @@ def test_a_marker_can_be_copied_to_other_hosts(path: Path) -> None:
         assert rows("extension", copy, "SELECT a FROM t") == [(7,)]
 
 
-def test_marker_warns_of_a_second_marker_with_the_same_default_name(path: Path) -> None:
-    address = free_address()
-    for folder, options, warns in [("a", [], False), ("b", [], True), ("c", ["--alias"], False)]:
+def test_a_second_marker_with_the_same_default_name_is_refused(path: Path) -> None:
+    settings = "--address", free_address(), "--dir", Path("data").absolute()
+    for folder in "abcd":
         Path(folder).mkdir()
-        done = run("marker", f"{folder}/db.sqlite3", "--cluster", address, *options)
-        assert (done.returncode, "name the same database" in done.stderr) == (0, warns)
+    succeed("marker", "a/db.sqlite3", *settings)
+    refuse("name the same database", "marker", "b/db.sqlite3", *settings)
+    assert os.listdir("b") == []
+    rows("plain", Path("b/db.sqlite3").absolute(), *TABLE)
+    refuse("name the same database", "convert", "b/db.sqlite3", *settings)
+    assert os.listdir("b") == ["db.sqlite3"]
+    assert rows("extension", Path("a/db.sqlite3").absolute(), "SELECT * FROM sqlite_master") == []
+    succeed("marker", "c/db.sqlite3", *settings, "--alias")
+    succeed("marker", "d/db.sqlite3", *settings, "--database", "other")
 
 
 def test_a_name_that_looks_like_a_comment_is_quoted(path: Path) -> None:

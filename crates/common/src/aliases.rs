@@ -79,8 +79,9 @@ impl Target {
 
     pub fn warning(&self, path: &Path, other: &Path) -> String {
         format!(
-            "the markers {} and {} name the same database, {}, so a change through one is a change of both. Give one of them \
-             another database, or the line \"alias = yes\" if they are meant to share it",
+            "the markers {} and {} name the same database, {}, so a change through one is a change of both. What to do: give \
+             the new one another name with \"database = NAME\" or --database, or say \"alias = yes\" or --alias if they are meant to \
+             share it",
             path.display(),
             other.display(),
             self.database

@@ -7,6 +7,7 @@ pub mod destination;
 pub mod directory;
 pub mod lease;
 pub mod marker;
+pub mod reserved;
 pub mod secret;
 pub mod setting;
 pub mod shell;

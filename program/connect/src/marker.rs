@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use aliases::Target;
 use dqlitepy_base::failure::{Failure, Result, file_failed};
-use dqlitepy_common::{aliases, marker as format};
+use dqlitepy_common::{aliases, marker as format, reserved};
 use format::{CONVERTED_AT, LONGEST, PREFIX, VERSION, WRITTEN_AT};
 use tempfile::NamedTempFile;
 
@@ -88,6 +88,9 @@ impl Marker {
     }
 
     fn write_draft(&self, origin: &str) -> Result<NamedTempFile> {
+        if let Some(refusal) = reserved::refusal(self.database()) {
+            return Err(Failure::new(refusal));
+        }
         let lines = self.settings.iter().map(|(key, value)| match format::value_of(value) {
             Ok((_, None)) => format!("{key} = {value}\n"),
             _ => format!("{key} = '{value}'\n"),
@@ -114,10 +117,13 @@ impl Marker {
         write().map_err(file_failed(&self.path))
     }
 
-    /// Returns a warning if another marker on this host names the same database. This one has to be in its place.
-    pub fn find_alias(&self) -> Option<String> {
-        let target = Target::of(&self.path, &format::read(&self.path)?.ok()?)?;
-        target.record(&self.path, fs::metadata("/proc/self").ok()?.uid())
+    /// Records this marker as its database's, by the text in the file `written`. Fails if this host has another one.
+    pub fn claim_database(&self, written: &Path) -> Result<()> {
+        let record = || {
+            let target = Target::of(&self.path, &format::read(written)?.ok()?)?;
+            target.record(&self.path, fs::metadata("/proc/self").ok()?.uid())
+        };
+        record().map_or(Ok(()), |conflict| Err(Failure::new(conflict)))
     }
 
     pub fn sync_folder(&self) -> Result<()> {

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use dqlitepy::Connection as Session;
 use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_common::reserved;
 use dqlitepy_connect::{self as connect, Connection, LeaderWatch, Paths};
 use dqlitepy_folder::CATALOG;
 
@@ -29,7 +30,7 @@ impl Database {
         create: bool,
     ) -> Result<(Self, Session)> {
         if self.lacked_catalog.is_some_and(|at| at.elapsed() < NO_CATALOG_FOR)
-            && let Ok(session) = connect::open(connection, given, create)
+            && let Ok(session) = open_name(connection, given, create)
         {
             let (name, label) = (given.to_owned(), given.to_owned());
             return Ok((Self { name, label, ..*self }, session));
@@ -83,5 +84,13 @@ pub fn open(connection: &Connection, cluster: &str, given: &str, create: bool) -
             }
         )));
     }
-    Ok(opened(given, connect::open(connection, given, create)?))
+    Ok(opened(given, open_name(connection, given, create)?))
+}
+
+fn open_name(connection: &Connection, name: &str, create: bool) -> Result<Session> {
+    let session = connect::open(connection, name, create)?;
+    match reserved::refusal(name) {
+        Some(refusal) if !connect::exists(&session)? => Err(Failure::new(refusal)),
+        _ => Ok(session),
+    }
 }

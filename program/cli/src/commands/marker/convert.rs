@@ -31,6 +31,7 @@ pub(crate) fn convert(options: &MarkerOptions) -> Result<i32> {
     let marker = options.marker(path.clone())?;
     let draft = marker.draft_converted()?;
     terminal::remember(draft.path().to_owned());
+    marker.claim_database(draft.path())?;
     let before = state(&path);
 
     let wait_ms = options.timeout_ms.unwrap_or(WAIT_MS);
@@ -48,6 +49,8 @@ pub(crate) fn convert(options: &MarkerOptions) -> Result<i32> {
         if state(&path) != before {
             return Err(Failure::new(format!("{} changed during the copy", path.display())));
         }
+        // The data directory keeps the record longer, and may have been new at the first claim.
+        marker.claim_database(draft.path())?;
         keep_original(&marker, &original)?;
         place(draft, &path).map_err(file_failed(&path))
     };
@@ -64,7 +67,6 @@ pub(crate) fn convert(options: &MarkerOptions) -> Result<i32> {
         }
     }
     marker.sync_folder()?;
-    marker.find_alias().inspect(|warning| terminal::warn(warning));
     explain(&marker, &original)?;
     Ok(0)
 }

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use dqlitepy_base::failure::{Failure, Result, file_failed};
-use dqlitepy_base::{report, terminal};
+use dqlitepy_base::report;
 use dqlitepy_folder::with_suffix;
 
 use super::options::MarkerOptions;
@@ -28,10 +28,11 @@ pub(crate) fn create(options: &MarkerOptions) -> Result<i32> {
             return Err(Failure::new(format!("{} exists. What to do: {advice}", path.display())));
         }
     }
-    let placed = marker.draft()?.persist_noclobber(&marker.path);
+    let draft = marker.draft()?;
+    marker.claim_database(draft.path())?;
+    let placed = draft.persist_noclobber(&marker.path);
     placed.map_err(|error| file_failed(file)(error.error))?;
     marker.sync_folder()?;
-    marker.find_alias().inspect(|warning| terminal::warn(warning));
     report::line(&format!(
         "{} is a marker of the database {}",
         file.display(),
