@@ -81,8 +81,9 @@ pub(super) unsafe extern "C" fn connect(
     fd: *mut c_int,
     copy: *mut c_int,
     cipher: *mut sys::glue_cipher,
+    cluster: *mut u64,
 ) -> sys::glue_reach {
-    // SAFETY: see `callbacks`; the glue passes a string, places for two descriptors, and one for a cipher.
+    // SAFETY: see `callbacks`; the glue passes a string, and places for two descriptors, a cipher and a word.
     let (callbacks, address) = unsafe { (callbacks(data), CStr::from_ptr(address)) };
     let connected = catch_unwind(AssertUnwindSafe(|| {
         address.to_str().map(|address| callbacks.owner.connect(address))
@@ -94,6 +95,7 @@ pub(super) unsafe extern "C" fn connect(
                 fd.write(dialled.socket.into_raw_fd());
                 copy.write(dialled.copy.map_or(-1, IntoRawFd::into_raw_fd));
                 cipher.write(cipher::cipher(dialled.session, dialled.ended));
+                cluster.write(dialled.cluster);
             }
             sys::GLUE_REACHED
         }

@@ -66,6 +66,8 @@ pub(crate) struct Dialled {
     /// The TLS session, or None for a plain connection.
     pub(crate) session: Option<SharedSession>,
     pub(crate) ended: Option<cipher::Ended>,
+    /// The short id of this node's cluster, or 0. The first request carries it, so that a node of another cluster can refuse.
+    pub(crate) cluster: u64,
 }
 
 /// The result of connecting to a peer.

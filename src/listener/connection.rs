@@ -182,7 +182,9 @@ impl Connection {
                     && self.client.session().is_none()
                 {
                     let message = private.refusal();
-                    cx.tell_refused(&message);
+                    if private.is_worth_logging(self.client.socket()) {
+                        cx.tell_refused(&message);
+                    }
                     return self.refuse(NOT_AUTHORISED, &message, cx);
                 }
                 let permitted = match self.client.rights() {
@@ -222,7 +224,7 @@ impl Connection {
                 }
                 Step::Request | Step::Join { .. } | Step::Refused(_) if cx.is_full() => return turn_away(cx),
                 Step::Request => return self.hand_over(cx),
-                Step::Link { id, address } if (cx.admit)(id, &address) => {
+                Step::Link { id, address, cluster } if (cx.admit)(id, &address, cluster) => {
                     return self.hand_over(cx);
                 }
                 Step::Join { id, leader } => {

@@ -23,7 +23,11 @@ pub(super) enum Step {
     /// A complete and valid request of a client.
     Request,
     /// The request comes from another node, which is opening a Raft or heartbeat connection.
-    Link { id: u64, address: String },
+    Link {
+        id: u64,
+        address: String,
+        cluster: Option<u64>,
+    },
     /// A JOIN request, which asks this node to join a cluster as node `id`. `leader` is the address of that cluster's leader.
     Join { id: u64, leader: String },
     /// A METRICS request, from another process that shares the node.
@@ -116,6 +120,7 @@ impl Greeting {
                 Ok(address) => Step::Link {
                     id,
                     address: address.to_owned(),
+                    cluster: word_after(address, body),
                 },
                 Err(_) => Step::Refused(parse("the address of a member: not UTF-8")),
             },
@@ -163,6 +168,14 @@ impl LaterRequests {
             .take()
             .map_or(Ok(()), |header| Request::decode(header, body).map(drop))
     }
+}
+
+/// Returns the word that follows the id and the address in CONNECT or PULSE. go-dqlite and 0.9 send none.
+fn word_after(address: &str, body: &[u8]) -> Option<u64> {
+    let word = body
+        .get(WORD + (address.len() + 1).next_multiple_of(WORD)..)?
+        .first_chunk()?;
+    Some(u64::from_le_bytes(*word))
 }
 
 fn check_header(bytes: &[u8; HEADER_LEN], limit: u64) -> Result<Header, Refused> {

@@ -61,8 +61,9 @@ use crate::tls::{SharedSession, Tls};
 pub(crate) use hold::Hold;
 pub(crate) use private::{Members, Private};
 
-/// Decides whether the node with this id and address may open a raft connection.
-pub(crate) type Admit = Box<dyn Fn(u64, &str) -> bool + Send + Sync>;
+/// Decides whether the node with this id and address may open a raft connection. The last argument is the short id of its
+/// cluster: 0 if it has none, and None if its software sends none.
+pub(crate) type Admit = Box<dyn Fn(u64, &str, Option<u64>) -> bool + Send + Sync>;
 
 /// Handles a JOIN request, which asks this node to join a cluster. The arguments are this node's new id and the address of that
 /// cluster's leader.

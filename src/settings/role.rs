@@ -100,6 +100,7 @@ impl Cluster {
         }
         let mut connector = Connector::new(None, addresses).secured(tls).pinned(self.id);
         if let Some(dir) = self.dir() {
+            target::check_access(dir, self.id)?;
             connector = connector.expecting(target::follow(dir));
         }
         Ok(Arc::new(connector.with_host_node(self.host_node())))

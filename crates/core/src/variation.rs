@@ -42,8 +42,8 @@ pub fn random() -> u64 {
     below(u64::MAX)
 }
 
-/// Marks a safety rule, and returns true. The simulator leaves out the rule that DQLITEPY_TEST_WITHOUT_RULE names.
-#[cfg(not(feature = "simulated"))]
+/// Marks a safety rule, and returns true. Builds for tests leave out the rule that DQLITEPY_TEST_WITHOUT_RULE names.
+#[cfg(not(feature = "planted"))]
 #[inline]
 pub fn keeps(_rule: &str) -> bool {
     #[cfg(test)]
@@ -53,7 +53,7 @@ pub fn keeps(_rule: &str) -> bool {
 }
 
 /// Returns false for the rule that DQLITEPY_TEST_WITHOUT_RULE names.
-#[cfg(feature = "simulated")]
+#[cfg(feature = "planted")]
 pub fn keeps(rule: &str) -> bool {
     static REMOVED: std::sync::OnceLock<String> = std::sync::OnceLock::new();
     rule != REMOVED.get_or_init(|| std::env::var("DQLITEPY_TEST_WITHOUT_RULE").unwrap_or_default())

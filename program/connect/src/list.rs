@@ -1,18 +1,13 @@
 //! Builds and takes apart the list that `prepare` returns. Besides addresses, it has entries with `=` that identify the cluster.
 
-use std::fs::File;
-use std::io::ErrorKind::PermissionDenied;
-use std::path::Path;
-
 use dqlitepy::ErrorKind;
 use dqlitepy_base::failure::Result;
 
 /// Returns the list of the directory that a marker or a configuration file names. Returns None if that file's addresses have to do,
-/// because the node has never started here, or belongs to another user.
+/// because the node has never started here.
 pub fn stored(dir: &str) -> Result<Option<String>> {
-    let is_private = || File::open(Path::new(dir).join("cluster-id")).is_err_and(|it| it.kind() == PermissionDenied);
     match dqlitepy::directory_cluster(dir) {
-        Err(error) if error.kind() == ErrorKind::Invalid || is_private() => Ok(None),
+        Err(error) if error.kind() == ErrorKind::Invalid => Ok(None),
         list => Ok(Some(list?)),
     }
 }

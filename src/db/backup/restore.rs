@@ -402,12 +402,11 @@ pub(crate) fn older_member(connector: &Connector, deadline: Instant) -> Result<O
 /// answer that request at all.
 fn is_older(connector: &Connector, address: &str) -> bool {
     let deadline = || Instant::now() + limits::PROBE;
-    let Ok(mut conn) = connector.dial(address, deadline()) else {
+    let Ok((mut conn, _)) = connector.dial_member(address, deadline()) else {
         return false;
     };
-    conn.call(&Request::Leader, deadline()).is_ok()
-        && match conn.call(&Request::Pages, deadline()) {
-            Ok(Response::Failure { code, .. }) => code == code::UNKNOWN_REQUEST,
-            _ => true,
-        }
+    match conn.call(&Request::Pages, deadline()) {
+        Ok(Response::Failure { code, .. }) => code == code::UNKNOWN_REQUEST,
+        _ => true,
+    }
 }

@@ -194,10 +194,10 @@ fn ask_once(inquirer: &mut Session, question: &mut Question, silent: &mut Vec<u6
         let conn = inquirer
             .connector()
             .for_call(&inquirer.target.wake)
-            .dial(&address, deadline);
+            .dial_member(&address, deadline);
         match conn
             .ok()
-            .and_then(|mut conn| ask(&mut conn, &mut question.clone(), deadline))
+            .and_then(|(mut conn, _)| ask(&mut conn, &mut question.clone(), deadline))
         {
             // A spare is not sent the log, so it will never know more.
             Some(Answer::NotYet) if role != Role::Spare => best = Answer::NotYet,

@@ -98,7 +98,11 @@ fn a_link_says_whose_it_is_and_comes_first_or_never() {
     for request in [Request::Connect { id: 8, address }, Request::Pulse { id: 8, address }] {
         let bytes = encoded(request);
         let address = "10.0.0.7:9001".to_owned();
-        let link = Step::Link { id: 8, address };
+        let link = Step::Link {
+            id: 8,
+            address,
+            cluster: None,
+        };
         assert_eq!(
             greet(&hello(&[&bytes[..], &[9; 100]].concat()), 13),
             (8 + bytes.len(), link)

@@ -140,7 +140,7 @@ pub(super) fn open(engine: listener::Engine, limits: Limits) -> (Listener, Socke
     let (listener, at) = listen(&address).unwrap();
     let options = Options {
         limits,
-        admit: Box::new(|id, address| {
+        admit: Box::new(|id, address, _| {
             assert_ne!(id, 13, "this panic is part of a test");
             id == 7 && address == "10.0.0.7:9001"
         }),

@@ -2,15 +2,16 @@
 
 use std::fs::File;
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dqlitepy_common::directory::resolve;
 use parking_lot::Mutex;
 
-use crate::client::{Expected, Identity, Membership, ask_unless_absent, introduce};
+use crate::client::{ClusterId, Expected, Identity, LoneLock, Membership, ask_unless_absent, introduce};
 use crate::error::{Error, Result};
+use crate::fork::{Inherited, PerProcess};
 use crate::limits;
 use crate::net::Address;
 use crate::node::directory::cluster_identity::{ClusterIdentity, parse_file};
@@ -22,6 +23,10 @@ use crate::tls::Tls;
 /// How long ids are used before the directory is read again.
 const FRESH: Duration = Duration::from_millis(200);
 
+/// The directories that were not closed to this process or its parent when it named them.
+static OPENED: Inherited<Vec<PathBuf>> = Inherited::new();
+static CHANGING: PerProcess<Mutex<()>> = PerProcess::new();
+
 /// Returns a client's address list for a data directory, or for a file in the format of cluster.yaml.
 pub(crate) fn list(path: &Path) -> Result<String> {
     // A link leads to the directory. A file of another name may list any cluster.
@@ -31,7 +36,11 @@ pub(crate) fn list(path: &Path) -> Result<String> {
     let dir = file.as_deref().and_then(Path::parent).unwrap_or(path);
     check_id_is_readable(dir)?;
     let mut entries = addresses(path)?;
-    entries.extend(membership(dir).map(|it| it.to_string()));
+    if let Some(membership) = membership(dir) {
+        let lock = resolve(dir).ok().filter(|_| entries.len() == 1);
+        entries.push(membership.to_string());
+        entries.extend(lock.map(|dir| LoneLock(dir.join(files::LOCK)).to_string()));
+    }
     Ok(entries.join(","))
 }
 
@@ -45,7 +54,7 @@ fn check_id_is_readable(dir: &Path) -> Result<()> {
         _ if files::check_unlocked(dir).is_err() => return Ok(()),
         _ => match File::open(&file) {
             Err(error) => (error.to_string(), "run this as the file's owner"),
-            Ok(_) => ("it is damaged".to_owned(), "start the node, or delete that file"),
+            Ok(_) => ("it is damaged".to_owned(), "start the node, or follow dqlitepy doctor"),
         },
     };
     Err(Error::internal(format!(
@@ -68,8 +77,31 @@ pub(crate) fn membership(dir: &Path) -> Option<Membership> {
     })
 }
 
+fn is_closed(dir: &Path) -> bool {
+    File::open(dir.join(files::CLUSTER_ID)).is_err_and(|it| it.kind() == ErrorKind::PermissionDenied)
+}
+
+/// Lets this process and its children follow the directory after they have changed their user.
+pub(crate) fn note_opened(dir: &Path) {
+    let _changing = CHANGING.get().lock();
+    let mut opened = OPENED.get().unwrap_or_default();
+    if !opened.iter().any(|it| it == dir) && !is_closed(dir) {
+        opened.push(dir.to_owned());
+        OPENED.set(Some(opened));
+    }
+}
+
+/// Fails if a client would have nothing but the addresses to find the directory's cluster, because it may not read the id.
+pub(crate) fn check_access(dir: &Path, pinned: Option<ClusterId>) -> Result<()> {
+    let was_opened = || OPENED.get().is_some_and(|all| all.iter().any(|it| it == dir));
+    match pinned.is_none() && is_closed(dir) && !was_opened() {
+        true => check_id_is_readable(dir),
+        false => Ok(()),
+    }
+}
+
 /// Follows the directory's cluster. The last one stays if the directory is deleted, or its disk hangs. A process that cannot
-/// learn the id, such as another user's, stays with the first cluster that it uses.
+/// learn the id, such as a child that has changed its user, stays with the first cluster that it uses.
 pub(crate) fn follow(dir: &Path) -> Expected {
     let last = Mutex::new((membership(dir), Instant::now()));
     let key = dir.to_string_lossy().into_owned();

@@ -97,7 +97,7 @@ pub(crate) fn check(node: &Instance) -> Result<()> {
 /// Opens a Raft connection to `address` that carries no messages. Sends `word` as the node id and
 /// `name` as the sender's address. Waits up to `limit` for the other side to close the connection. Returns true if the request was
 /// sent.
-pub(super) fn signal(word: u64, name: &str, address: &Address, tls: Option<&Tls>, limit: Duration) -> bool {
+pub(crate) fn signal(word: u64, name: &str, address: &Address, tls: Option<&Tls>, limit: Duration) -> bool {
     let deadline = Instant::now() + limit;
     let mut bytes = VERSION.to_le_bytes().to_vec();
     Request::Connect {

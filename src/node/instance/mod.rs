@@ -214,7 +214,7 @@ impl Instance {
         let (asked, server) = (Arc::downgrade(engine), Arc::downgrade(engine));
         let (callbacks, config, me) = (Arc::clone(&self.callbacks), self.config.clone(), self.me.clone());
         let background = Arc::clone(&self.background);
-        let admit = move |id: u64, address: &str| {
+        let admit = move |id: u64, address: &str, cluster: Option<u64>| {
             background.hurry();
             if callbacks.address_check().sees(id) || callbacks.withdrawals.receive(id, address, &config) {
                 return false;
@@ -227,7 +227,7 @@ impl Instance {
             let known = upgrade(&asked)
                 .and_then(|engine| engine.dial())
                 .and_then(|(stream, _)| members(&mut Conn::new(Stream::from_unix(stream)), deadline));
-            let is_admitted = match known.as_deref() {
+            let is_member = match known.as_deref() {
                 // A node that belongs to no cluster yet waits for the leader of the one that it was told to join.
                 // But what it is sent under an entry of its former life would give it back a vote with half a log.
                 Ok([]) => {
@@ -241,11 +241,11 @@ impl Instance {
                 }
                 Err(_) => false,
             };
-            if is_admitted {
+            if is_member {
                 callbacks.foreign.note_connection(id, address);
                 background.hurry();
             }
-            is_admitted
+            is_member && !callbacks.is_foreign_peer(address, cluster)
         };
         let (address, follow) = (self.me.address.clone(), self.follow);
         let join = move |id: u64, leader: &str| {

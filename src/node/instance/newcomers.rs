@@ -1,9 +1,5 @@
 //! Accepts Raft connections from members that this node's log does not list yet, because they joined while this node was down.
 //! One of them may be the leader. Such a connection is accepted once the cluster has confirmed the sender's membership.
-//!
-//! This also covers go-dqlite's clients, which add a node to a cluster without notifying that node. The added node finds out when
-//! the leader opens a Raft connection to it. If the added node has no data and no other members, it then joins the leader's
-//! cluster.
 
 use parking_lot::Mutex;
 

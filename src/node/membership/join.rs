@@ -3,8 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::client::{Client, Identity, Member, WakeSlot};
-use crate::client::{members, members_of};
+use crate::client::{Client, Expected, Identity, Member, Membership, WakeSlot, members};
 use crate::error::{Detail, Error, Result};
 use crate::log;
 use crate::metrics::Metrics;
@@ -13,6 +12,7 @@ use crate::node::directory::files;
 use crate::node::directory::files::entry;
 use crate::node::instance::Instance;
 use crate::node::instance::address_check;
+use crate::node::membership::taken_address;
 use crate::node::start::lists;
 use crate::sys;
 
@@ -36,15 +36,27 @@ pub(crate) fn attempt(node: &Instance, slot: &Arc<WakeSlot>) -> Result<()> {
         check_list(node, slot)?;
     }
     let pinned = node.config().options.cluster_id;
-    let client = Client::new(peers)
+    let mut client = Client::new(peers)
         .pinned(pinned)
         .secured(node.config().tls.clone())
         .for_call(slot);
     client.set_timeout(ATTEMPT_MS);
+    // An interrupted join may have left entries of that cluster here.
+    let begun = node.callbacks().identity().id().filter(|_| !node.callbacks().is_new());
+    let expect = |cluster: Option<_>| Expected::Fixed(cluster.map(|cluster| Membership { node: me.id, cluster }));
+    client.connector = client.connector.expecting(expect(begun));
+    let identity = client.identity()?.or(pinned.map(Identity::of));
+    client.connector = client
+        .connector
+        .expecting(expect(identity.as_ref().map(|it| it.id).or(begun)));
     let members = client.cluster()?;
     // Whoever leads them will open a link to this node, and may not be in the list that it was started with.
     node.callbacks().learn(&members.iter().map(entry).collect::<Vec<_>>());
     address_check::check(node)?;
+    // Before the first entry can arrive, so that this node never has data without the id.
+    if let Some(identity) = identity.filter(|it| node.callbacks().identity().get().as_ref() != Some(it)) {
+        node.callbacks().identity().set(identity)?;
+    }
     // In the list before anything of it was in the directory: this node was a member once and has lost what it
     // acknowledged then. Going on under the same entry could undo what a majority agreed on.
     if node.callbacks().is_new() {
@@ -57,11 +69,9 @@ pub(crate) fn attempt(node: &Instance, slot: &Arc<WakeSlot>) -> Result<()> {
         }
         node.callbacks().begin_joining()?;
     }
-    let targets = node.config().options.targets;
-    client.enter(me.id, &Address::parse_peer(&me.address, "address")?, targets)?;
-    if let Some(identity) = client.identity()?.or(pinned.map(Identity::of)) {
-        node.callbacks().identity().set(identity)?;
-    }
+    let address = Address::parse_peer(&me.address, "address")?;
+    node.background()
+        .enter_cluster(node, |targets| client.enter(me.id, &address, targets))?;
     let (moves, lists) = (node.callbacks().moves(), node.callbacks().lists());
     let members = client.cluster()?;
     let entries: Vec<_> = members.iter().map(entry).collect();
@@ -123,26 +133,13 @@ fn leave_for(node: &Instance, leader: &Address) -> Result<()> {
     node.rejoin(&members.iter().map(entry).collect::<Vec<_>>())
 }
 
-/// Handles the most recent unknown peer that tried to open a Raft connection. There are two cases:
-///
-/// - This node has no data and no other members. It joins the peer's cluster if that cluster lists both as members.
-/// - Otherwise, this node admits the peer if the leader lists the peer as a member.
+/// Admits the most recent unknown peer that tried to open a Raft connection, if the leader lists the peer as a member.
 pub(crate) fn confirm_newcomer(node: &Arc<Instance>, slot: &Arc<WakeSlot>) -> Result<()> {
     let newcomers = node.callbacks().newcomers();
     let Some((id, address)) = newcomers.take_waiting() else {
         return Ok(());
     };
-    if node.check_blank().is_ok() {
-        let me = node.me();
-        let place = Address::parse_peer(&address, "address")?;
-        let is_me = |member: &Member| member.id == me.id && member.address == me.address;
-        let listed = members_of(&place, node.tls(), ANSWER);
-        // The peer's address may lead to this node by mistake. The list is then this node's own, and lacks the peer.
-        return match listed.iter().any(is_me) && listed.iter().any(|member| member.id == id) {
-            true => follow(node, me.id, &address),
-            false => Ok(()),
-        };
-    }
+    taken_address::check(node, &address)?;
     let deadline = Instant::now() + ANSWER;
     let connector = node.connector(Metrics::new()).for_call(slot);
     let (mut leader, _) = connector.leader(deadline)?;

@@ -24,6 +24,7 @@ use crate::node::config::{Config, Goal};
 use crate::node::directory::cluster_identity::{self, ClusterIdentity};
 use crate::node::directory::files::{self, Entry};
 use crate::node::instance::Instance;
+use crate::node::membership::taken_address;
 
 /// The timeout for asking all other members for their state while this node is running.
 const ANSWER: Duration = Duration::from_secs(1);
@@ -117,6 +118,7 @@ pub(crate) struct MemberChecks {
     missed: HashMap<String, u32>,
     /// When each of those members fell silent, until a warning has been logged.
     silent_since: HashMap<String, Instant>,
+    told_strangers: Option<Instant>,
 }
 
 impl MemberChecks {
@@ -153,6 +155,7 @@ impl MemberChecks {
             learn_identity(node, status, &survey.reports, moves)?;
         }
         note_removal(node, status, &survey.reports);
+        taken_address::tell(node, &survey.reports, &mut self.told_strangers);
         Ok(())
     }
 
@@ -285,14 +288,14 @@ fn update_foreign<'a>(
     foreign
 }
 
-/// Returns a reason if the node that sent `report` belongs to a cluster other than `id`, or runs an incompatible release. The
-/// cluster of a node that has no data and knows no other member does not count, because that node may be about to join.
+/// Returns a reason if the node that sent `report` belongs to a cluster other than `id`, or runs an incompatible release.
 fn why_foreign(id: Option<ClusterId>, report: &Report) -> Option<String> {
     let address = &report.address;
     match id.zip(report.node.cluster_id()) {
-        Some((id, other)) if other != id && !report.node.is_empty() => Some(format!(
+        Some((id, other)) if other != id => Some(format!(
             "belongs to the cluster {id}, but the node at its member's address {address} belongs to the cluster {other}. They do \
-             not replicate to each other. Start the node that has the wrong data with an empty data directory"
+             not replicate to each other. Start the node that has the wrong data with an empty data directory and the \
+             setting `cluster`, or give it another port"
         )),
         _ => report.node.check_release().err().map(|conflict| {
             format!(

@@ -6,3 +6,4 @@ pub(super) mod lone_node;
 pub(super) mod maintenance;
 pub(super) mod member_checks;
 pub(super) mod split_cluster;
+mod taken_address;

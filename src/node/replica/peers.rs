@@ -34,9 +34,7 @@ impl<'a> Peers<'a> {
 
     pub(super) fn others(&self) -> Vec<Member> {
         let mut members = self.node.members().unwrap_or_default();
-        members.retain(|member| {
-            member.id != self.node.me().id && !self.node.callbacks().foreign.contains(&member.address)
-        });
+        members.retain(|member| member.id != self.node.me().id);
         members
     }
 
@@ -47,10 +45,10 @@ impl<'a> Peers<'a> {
         members
     }
 
-    /// Connects to a member. `patience` is the timeout for each answer.
+    /// Connects to a member, and to no other node at its address. `patience` is the timeout for each answer.
     pub(super) fn link(&self, address: &str, patience: Duration) -> Result<Link> {
-        let conn = self.connector.dial(address, Instant::now() + QUICK);
-        let conn = conn.map_err(|error| Fault::Peer(error.message().into()))?;
+        let conn = self.connector.dial_member(address, Instant::now() + QUICK);
+        let (conn, _) = conn.map_err(|error| Fault::Peer(error.message().into()))?;
         Ok(Link {
             conn,
             patience,

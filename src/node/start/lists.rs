@@ -22,7 +22,7 @@ pub(crate) fn announce_founder(config: &Config, socket: ListenSocket) -> Result<
     const WAITS: &str = "the node is empty, and waits for all hosts of its list before it founds a cluster";
     let options = listener::Options {
         limits: listener::Limits::default(),
-        admit: Box::new(|_, _| false),
+        admit: Box::new(|_, _, _| false),
         join: Box::new(|_, _| Err(Error::misuse(WAITS))),
         recovery: Box::new(|_| None),
         metrics: Arc::new(|_| Err(Error::misuse(WAITS))),
@@ -35,7 +35,7 @@ pub(crate) fn announce_founder(config: &Config, socket: ListenSocket) -> Result<
 }
 
 /// Returns true if the node at `address` is empty, and waits to found a cluster.
-pub(super) fn is_founder(config: &Config, address: &str) -> bool {
+pub(crate) fn is_founder(config: &Config, address: &str) -> bool {
     let deadline = Instant::now() + ASK;
     connector(config).dial(address, deadline).is_ok_and(|mut conn| {
         matches!(

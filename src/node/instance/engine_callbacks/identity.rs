@@ -1,8 +1,10 @@
 //! Gives a new or recovered cluster its identity, and records the addresses at which other clusters answer.
 
+use std::time::{Duration, Instant};
+
 use super::EngineCallbacks;
-use crate::client::Identity;
-use crate::error::Result;
+use crate::client::{Connector, Identity};
+use crate::error::{Kind, Result};
 use crate::log;
 use crate::node::config::Goal;
 use crate::node::directory::cluster_identity::ClusterIdentity;
@@ -10,7 +12,25 @@ use crate::node::directory::files::{self, Entry};
 use crate::node::directory::tls_settings;
 use crate::node::start::Plan;
 
+/// How long the listener waits for a peer that has not named its cluster. `MemberChecks` asks a slower one again.
+const ASK_PEER: Duration = Duration::from_millis(200);
+
 impl EngineCallbacks {
+    /// Returns true if the node at `address`, which opens a raft or heartbeat connection, belongs to another cluster or runs an
+    /// incompatible release. `cluster` is the short id in its request.
+    pub(crate) fn is_foreign_peer(&self, address: &str, cluster: Option<u64>) -> bool {
+        let own = self.identity.id();
+        match cluster {
+            Some(its) => its != 0 && own.is_some_and(|own| own.short() != its),
+            // Such software never asks back, so two listeners cannot wait for each other.
+            None => (Connector::new(None, Vec::new())
+                .secured(self.tls.clone())
+                .of_cluster(own))
+            .dial_member(address, Instant::now() + ASK_PEER)
+            .is_err_and(|error| error.kind() == Kind::Misuse),
+        }
+    }
+
     pub(crate) fn note_other_cluster(&self, members: Vec<String>) {
         *self.other_clusters.lock() = members;
     }

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::{EngineCallbacks, Refused, dir_gone};
+use crate::client::ClusterId;
 use crate::engine::cipher::Ended;
 use crate::engine::lock_file::LockFile;
 use crate::engine::{self, Dialled, Piece, Progress, Reach, Stage, Start};
@@ -109,6 +110,7 @@ impl engine::Owner for EngineCallbacks {
                     session: session.map(|session| Arc::new(Mutex::new(session))),
                     socket: socket.into(),
                     copy,
+                    cluster: self.identity.id().map_or(0, ClusterId::short),
                 })
             }
             Err(failed) if failed.refused => Reach::Refused,

@@ -27,7 +27,7 @@ impl ClusterId {
     }
 
     /// Returns the low 64 bits of the id, or 1 if they are all zero.
-    pub(super) fn short(self) -> u64 {
+    pub fn short(self) -> u64 {
         (self.0 as u64).max(1)
     }
 

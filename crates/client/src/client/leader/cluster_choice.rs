@@ -12,7 +12,7 @@ use crate::client::connection::cluster_id::{ClusterId, Identity};
 use crate::client::connection::queries::Member;
 use crate::client::connection::stall::is_stalled;
 use crate::client::leader::dialer::Dialer;
-use crate::client::leader::expected::{Expected, FIRST, Membership, OTHER_CLUSTER};
+use crate::client::leader::expected::{Expected, FIRST, LoneLock, Membership, OTHER_CLUSTER};
 use crate::client::leader::introduction::Introduction;
 use crate::client::leader::survey::{Report, Survey, survey};
 use crate::error::{Error, Result};
@@ -29,16 +29,19 @@ const VOTE: Duration = Duration::from_secs(1);
 /// later fails to answer in time.
 const REMEMBER: Duration = Duration::from_secs(10);
 
-/// Splits a client's comma-separated address list into the addresses, its `cluster_id=` entry and its `member=` entry.
+/// Splits a client's comma-separated address list into the addresses, its `cluster_id=` entry and its `member=` and `lock=` entries.
 pub(super) fn parse_list(csv: &str) -> Result<(Vec<Address>, Option<ClusterId>, Expected)> {
     let (mut entries, mut pinned, mut expected) = (Vec::new(), None, None);
-    let mut keeps_first = false;
+    let (mut keeps_first, mut lock) = (false, None);
     for entry in csv.split(',') {
         let contradicts = if let Some(id) = entry.trim().strip_prefix(PIN) {
             let id = ClusterId::parse(id)?;
             pinned.replace(id).is_some_and(|other| other != id)
         } else if entry.trim() == FIRST {
             keeps_first = true;
+            false
+        } else if let Some(found) = LoneLock::parse(entry) {
+            lock = Some(found);
             false
         } else if let Some(member) = Membership::parse(entry).transpose()? {
             expected
@@ -54,8 +57,16 @@ pub(super) fn parse_list(csv: &str) -> Result<(Vec<Address>, Option<ClusterId>, 
         // Messages count the entries.
         entries.push("");
     }
-    let mut expected = Expected::Fixed(expected);
-    if keeps_first {
+    let mut expected = match (expected, lock) {
+        (Some(member), Some(lock)) => Expected::Lone(member, lock),
+        (None, Some(_)) => {
+            return Err(Error::invalid(format!(
+                "the address list {csv:?} has lock= without member="
+            )));
+        }
+        (member, None) => Expected::Fixed(member),
+    };
+    if keeps_first && expected.get().is_none() {
         expected = Expected::OrFirst {
             stored: Box::new(expected),
             key: entries.concat(),
@@ -93,6 +104,7 @@ impl ClusterChoice {
         if let Some(identity) = &node.identity {
             self.expected.check(identity, None)?;
         }
+        self.expected.check_not_copy(node)?;
         match (self.pinned, node.cluster_id()) {
             (Some(pinned), Some(id)) if id != pinned => Err(Error::misuse(format!(
                 "belongs to the cluster {id}, not to the pinned cluster {pinned}"

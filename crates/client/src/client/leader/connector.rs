@@ -19,7 +19,7 @@ use crate::client::leader::dialer::{Dialer, Local};
 use crate::client::leader::expected::Expected;
 use crate::client::leader::host_node::HostNode;
 use crate::client::leader::inquirer::{Answer, Found, Inquirer, Opening};
-use crate::client::leader::introduction::introduce;
+use crate::client::leader::introduction::{Introduction, introduce};
 use crate::client::leader::read_index::{FindLeader, ReadIndex};
 use crate::client::leader::search::Search;
 use crate::client::leader::survey::{Report, Survey, survey};
@@ -99,6 +99,7 @@ impl Connector {
             dialer: Dialer {
                 local,
                 contacts: Arc::clone(&contacts),
+                cluster: Arc::default(),
                 metrics,
                 tls: None,
                 call: Arc::default(),
@@ -118,6 +119,12 @@ impl Connector {
     /// Makes the connector use neither aliases nor the members that clients remember.
     pub(crate) fn for_member(mut self) -> Self {
         self.dialer.contacts = Arc::new(Contacts::of_node(self.dialer.contacts.listed.clone()));
+        self
+    }
+
+    /// Names the cluster for `dial_member`, if the connector has no local node and will look for no leader.
+    pub fn of_cluster(self, id: Option<ClusterId>) -> Self {
+        *self.dialer.cluster.lock() = id;
         self
     }
 
@@ -314,9 +321,24 @@ impl Connector {
         }
     }
 
-    /// Connects to the node at `address`, whatever its role. It connects on another thread, so that the caller can be
-    /// interrupted while an unreachable host blocks the attempt.
+    /// Like `Dialer::dial`, but can be interrupted.
     pub fn dial(&self, address: &str, deadline: Instant) -> Result<Conn> {
+        let dial = |dialer: &Dialer, address: &str, deadline| Ok((dialer.dial(address, deadline)?, ()));
+        Ok(self.on_thread(dial, address, deadline)?.0)
+    }
+
+    /// Like `Dialer::dial_member`, but can be interrupted.
+    pub fn dial_member(&self, address: &str, deadline: Instant) -> Result<(Conn, Introduction)> {
+        self.on_thread(Dialer::dial_member, address, deadline)
+    }
+
+    /// Connects on another thread, so that the caller can be interrupted while an unreachable host blocks the attempt.
+    fn on_thread<T: Send + 'static>(
+        &self,
+        dial: fn(&Dialer, &str, Instant) -> Result<(Conn, T)>,
+        address: &str,
+        deadline: Instant,
+    ) -> Result<(Conn, T)> {
         let (dialer, wanted) = (self.dialer.clone(), address.to_owned());
         let (reply, replies) = mpsc::channel();
         let waits = Arc::new(());
@@ -326,16 +348,16 @@ impl Connector {
         }))?;
         sys::spawn("dqlite-dial", move || {
             // Nobody may be listening any more.
-            let _ = reply.send(Some(dialer.dial(&wanted, deadline)));
+            let _ = reply.send(Some(dial(&dialer, &wanted, deadline)));
         })
         .map_err(|error| Error::internal(format!("no thread to connect to {address} on: {error}")))?;
         let left = deadline.saturating_duration_since(Instant::now());
         // The thread has the same deadline, and knows better why it failed.
         match replies.recv_timeout(left + limits::QUICK) {
             Ok(Some(dialled)) => {
-                let conn = dialled?;
-                self.dialer.call.watch(Box::new(conn.waker()))?;
-                Ok(conn)
+                let dialled = dialled?;
+                self.dialer.call.watch(Box::new(dialled.0.waker()))?;
+                Ok(dialled)
             }
             Ok(None) => self.dialer.call.check().and(Err(interrupted())),
             Err(_) => Err(Error::new(
@@ -545,12 +567,12 @@ fn may_lead_after(leader: &mut Conn, earlier: u64, deadline: Instant) -> Result<
 }
 
 /// A waker that unblocks a caller of `Connector::dial` when its call is interrupted.
-struct GivenUp {
+struct GivenUp<T> {
     waits: Weak<()>,
-    reply: Sender<Option<Result<Conn>>>,
+    reply: Sender<Option<T>>,
 }
 
-impl Wake for GivenUp {
+impl<T: Send> Wake for GivenUp<T> {
     fn wake(&self) {
         // It may be there already.
         let _ = self.reply.send(None);

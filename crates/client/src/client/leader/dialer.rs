@@ -3,11 +3,14 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use dqlitepy_core::variation::keeps;
+use parking_lot::Mutex;
+
 use crate::client::connection::cluster_id::ClusterId;
 use crate::client::connection::interrupt::WakeSlot;
 use crate::client::connection::{Conn, before_fallback};
 use crate::client::leader::contacts::Contacts;
-use crate::client::leader::introduction::introduce;
+use crate::client::leader::introduction::{Introduction, introduce};
 use crate::client::leader::read_index::ReadIndex;
 use crate::error::{Error, Kind, Result};
 use crate::limits;
@@ -50,6 +53,8 @@ pub trait Local: Send + Sync {
 pub struct Dialer {
     pub(super) local: Option<Arc<dyn Local>>,
     pub(super) contacts: Arc<Contacts>,
+    /// The cluster of the last leader that was accepted. That of the local node takes precedence.
+    pub(super) cluster: Arc<Mutex<Option<ClusterId>>>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) tls: Option<Arc<Tls>>,
     /// The default interrupt handle for blocking operations on the opened connections.
@@ -61,7 +66,23 @@ impl Dialer {
         &self.call
     }
 
-    /// Connects to the node at `address`, through its alias if it has one.
+    /// Connects to the member at `address`. Any node may have taken the port of a stopped member, so this fails with
+    /// `Kind::Misuse` if the node there reports another cluster or an incompatible release. A node without a cluster id passes.
+    pub fn dial_member(&self, address: &str, deadline: Instant) -> Result<(Conn, Introduction)> {
+        let mut conn = self.dial(address, deadline)?;
+        let node = introduce(&mut conn, deadline)?;
+        let ours = self.local.as_ref().and_then(|it| it.cluster_id());
+        if let Some((ours, its)) = ours.or(*self.cluster.lock()).zip(node.cluster_id())
+            && ours != its
+            && keeps("member_of_this_cluster")
+        {
+            return Err(Error::misuse(format!("it belongs to another cluster, {its}")));
+        }
+        node.check_release()?;
+        Ok((conn, node))
+    }
+
+    /// Connects to whichever node has `address`, through its alias if it has one. For a member, use `dial_member`.
     pub fn dial(&self, address: &str, deadline: Instant) -> Result<Conn> {
         if let Some((alias, member)) = self.contacts.alias_of(address) {
             // A load balancer or a new tunnel may lead to another node this time.

@@ -5,11 +5,14 @@
 
 use std::collections::HashMap;
 use std::fmt;
+use std::fs::File;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 
 use crate::client::connection::cluster_id::{ClusterId, Identity};
+use crate::client::leader::introduction::Introduction;
 use crate::error::{Error, Kind, Result};
 use crate::fork::PerProcess;
 
@@ -42,9 +45,33 @@ impl fmt::Display for Membership {
     }
 }
 
+/// The lock file of a lone node's directory. It displays as an entry of a client's address list.
+#[derive(Clone)]
+pub struct LoneLock(pub PathBuf);
+
+impl LoneLock {
+    /// Returns None if the entry is of another kind.
+    pub(super) fn parse(entry: &str) -> Option<Self> {
+        let path = entry.trim().strip_prefix("lock=")?;
+        Some(Self(path.replace("%2C", ",").replace("%25", "%").into()))
+    }
+}
+
+impl fmt::Display for LoneLock {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "lock={}",
+            self.0.to_string_lossy().replace('%', "%25").replace(',', "%2C")
+        )
+    }
+}
+
 #[derive(Clone)]
 pub enum Expected {
     Fixed(Option<Membership>),
+    /// Expects this node only while its directory is locked. A copy of a lone directory has the same ids, but other data.
+    Lone(Membership, LoneLock),
     /// Asks the directory, whose node may join a cluster at any time.
     Current(Arc<dyn Fn() -> Option<Membership> + Send + Sync>),
     /// While `stored` has no ids, expects the first cluster that this process has used under `key`.
@@ -58,6 +85,7 @@ impl Expected {
     pub(super) fn get(&self) -> Option<Membership> {
         match self {
             Self::Fixed(membership) => *membership,
+            Self::Lone(membership, _) => Some(*membership),
             Self::Current(read) => read(),
             Self::OrFirst { stored, key } => stored.get().or_else(|| MET.get().lock().get(key).copied()),
         }
@@ -93,10 +121,28 @@ impl Expected {
         ))
     }
 
+    /// Fails if `node` has the ids of a lone directory in which no node runs.
+    pub(super) fn check_not_copy(&self, node: &Introduction) -> Result<()> {
+        let Self::Lone(own, LoneLock(lock)) = self else {
+            return Ok(());
+        };
+        let has_ids = node
+            .occupant()
+            .is_some_and(|it| (it.cluster, it.node) == (own.cluster, Some(own.node)));
+        // Closing the file ends the lock. A directory that has moved may still hold the running node.
+        if !has_ids || !File::open(lock).is_ok_and(|file| file.try_lock_shared().is_ok()) {
+            return Ok(());
+        }
+        Err(Error::misuse(format!(
+            "{OTHER_CLUSTER}: it runs in a copy of {}, whose own node is stopped. What to do: name the directory of the running node",
+            lock.parent().unwrap_or(lock).display()
+        )))
+    }
+
     /// The search for the leader continues only if the expectation can change.
     fn kind_of_refusal(&self) -> Kind {
         match self {
-            Self::Fixed(_) => Kind::Misuse,
+            Self::Fixed(_) | Self::Lone(..) => Kind::Misuse,
             Self::Current(_) => Kind::Internal,
             Self::OrFirst { stored, .. } => stored.kind_of_refusal(),
         }

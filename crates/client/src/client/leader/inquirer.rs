@@ -140,6 +140,7 @@ impl Inquirer {
         self.choice
             .check_leader(&self.dialer, &members, address, node, deadline)?;
         self.check_ours(&members, address, node)?;
+        *self.dialer.cluster.lock() = node.cluster_id();
         if let Some(identity) = &node.identity {
             contacts.forget_predecessors(identity);
             self.choice.expected.note_leader(Membership {

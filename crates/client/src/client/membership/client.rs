@@ -207,7 +207,7 @@ impl Client {
                 .iter()
                 .any(|it| it.id == member.id && it.address == member.address)
         };
-        if its_members.is_empty() || (led_by_us && its_members.iter().any(is_ours)) {
+        if (its_members.is_empty() && !is_foreign) || (led_by_us && its_members.iter().any(is_ours)) {
             return Ok(true);
         }
         if let [only] = its_members.as_slice()

@@ -10,7 +10,6 @@ use crate::client::connection::queries::unexpected;
 use crate::client::connection::{Broken, Conn};
 use crate::client::leader::connector::Connector;
 use crate::client::leader::dialer::Dialer;
-use crate::client::leader::introduction::introduce;
 use crate::client::membership::roles::Peer;
 use crate::error::Result;
 use crate::limits;
@@ -28,7 +27,7 @@ pub struct Metadata {
 }
 
 /// Asks the members in parallel for their failure domain and weight, and returns one `Peer` for each. A member that does not
-/// answer in time is marked offline, and so is one with an incompatible release, which neither votes nor catches up.
+/// answer in time is marked offline, and so is a node of another cluster or of an incompatible release, which must get no role.
 /// [protocol 9.3]
 pub(crate) fn probe(connector: &Connector, members: &[Member], deadline: Instant) -> Vec<Peer> {
     let deadline = deadline.min(Instant::now() + limits::PROBE);
@@ -65,11 +64,8 @@ fn ask_next(dialer: &Dialer, addresses: &[String], next: &AtomicUsize, answer: &
         let Some(address) = addresses.get(index) else {
             return;
         };
-        let metadata = dialer.dial(address, deadline).and_then(|mut conn| {
-            let metadata = describe(&mut conn, deadline)?;
-            introduce(&mut conn, deadline).map_or(Ok(()), |node| node.check_release())?;
-            Ok(metadata)
-        });
+        let member = dialer.dial_member(address, deadline);
+        let metadata = member.and_then(|(mut conn, _)| describe(&mut conn, deadline));
         if answer.send((index, metadata.ok())).is_err() {
             return;
         }

@@ -4,7 +4,6 @@ use std::time::{Duration, Instant};
 
 use crate::client::connection::queries::members;
 use crate::client::leader::connector::Connector;
-use crate::client::leader::introduction::introduce;
 use crate::error::Result;
 use crate::wire::{Request, Response};
 
@@ -21,9 +20,9 @@ pub fn has_older_member(connector: &Connector, version: &str, deadline: Instant)
     let (mut leader, _) = connector.leader(deadline)?;
     for member in members(&mut leader, deadline)? {
         let deadline = deadline.min(Instant::now() + ANSWER);
-        let mut conn = connector.dial(&member.address, deadline)?;
+        let (mut conn, node) = connector.dial_member(&member.address, deadline)?;
         // dqlite 1.11 would not answer the next request at all.
-        if introduce(&mut conn, deadline)?.profile.is_none() {
+        if node.profile.is_none() {
             return Ok(true);
         }
         let answer = conn.call(&Request::Status, deadline);

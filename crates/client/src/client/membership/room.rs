@@ -19,9 +19,9 @@ pub fn room(connector: &Connector, deadline: Instant) -> Result<Room> {
     let mut least = Room::UNLIMITED;
     for member in members(&mut conn, deadline)? {
         let deadline = deadline.min(Instant::now() + limits::PROBE);
-        let conn = (member.role != Role::Spare).then(|| connector.dial(&member.address, deadline));
+        let conn = (member.role != Role::Spare).then(|| connector.dial_member(&member.address, deadline));
         // Old versions of dqlite do not answer an unknown request at all.
-        if let Some(Ok(mut conn)) = conn
+        if let Some(Ok((mut conn, _))) = conn
             && let Ok(Response::Store(report)) = conn.call(&Request::Store, deadline)
         {
             least.growth = least.growth.min(report.room.growth);

@@ -3,11 +3,10 @@
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-use crate::client::connection::cluster_id::ClusterId;
 use crate::client::connection::queries::{Member, members, unexpected};
 use crate::client::connection::{Broken, Conn};
 use crate::client::leader::dialer::Dialer;
-use crate::client::leader::introduction::introduce;
+use crate::client::leader::introduction::{Introduction, introduce};
 use crate::client::membership::client::Client;
 use crate::error::{Error, Kind, Result};
 use crate::sys;
@@ -50,7 +49,12 @@ impl Client {
         let deadline = self.deadline();
         let address = self.find_session(id, deadline)?;
         let request = Request::Stop { id, what: what as u64 };
-        match self.connector.dial(&address, deadline)?.call(&request, deadline) {
+        match self
+            .connector
+            .dial_member(&address, deadline)?
+            .0
+            .call(&request, deadline)
+        {
             Ok(Response::Empty) => Ok(()),
             Ok(Response::Failure { code: NO_SESSION, .. }) => {
                 Err(Error::new(Kind::NotFound, format!("session {id} has just ended")))
@@ -92,14 +96,14 @@ impl Client {
         let (mut conn, leader) = self.connector.leader(deadline)?;
         let (leaders, others): (Vec<_>, Vec<_>) =
             (members(&mut conn, deadline)?.into_iter()).partition(|member| member.address == leader);
-        let cluster = introduce(&mut conn, deadline)?.cluster_id();
+        let node = introduce(&mut conn, deadline)?;
         let limit = deadline.min(Instant::now() + FOLLOWER_ANSWER);
         let asked: Vec<_> = (others.iter())
-            .map(|member| ask_in_background(self.connector.dialer(), member.address.clone(), cluster, limit))
+            .map(|member| ask_in_background(self.connector.dialer(), member.address.clone(), limit))
             .collect();
         let mut all = Vec::new();
         for member in leaders {
-            let (leads, sessions) = (true, sessions_if_supported(&mut conn, cluster, deadline));
+            let (leads, sessions) = (true, sessions_if_supported(&mut conn, &node, deadline));
             if let Some(refusal) = sessions.as_ref().err().filter(|error| error.kind() == Kind::Invalid) {
                 return Err(refusal.clone());
             }
@@ -126,28 +130,18 @@ impl Client {
     }
 }
 
-fn ask_in_background(
-    dialer: Dialer,
-    address: String,
-    cluster: Option<ClusterId>,
-    deadline: Instant,
-) -> mpsc::Receiver<Result<Vec<SessionInfo>>> {
+fn ask_in_background(dialer: Dialer, address: String, deadline: Instant) -> mpsc::Receiver<Result<Vec<SessionInfo>>> {
     let (sender, answer) = mpsc::channel();
-    let ask = move || sessions_if_supported(&mut dialer.dial(&address, deadline)?, cluster, deadline);
+    let ask = move || {
+        let (mut conn, node) = dialer.dial_member(&address, deadline)?;
+        sessions_if_supported(&mut conn, &node, deadline)
+    };
     drop(sys::spawn("dqlite-probe", move || drop(sender.send(ask()))));
     answer
 }
 
-/// Returns the connected node's sessions. First checks that the node describes itself with a `Profile` in its LEADER response. If
-/// it does not, this fails without sending the SESSIONS request. Such a node may run an old dqlite that would never answer that
-/// request.
-fn sessions_if_supported(conn: &mut Conn, cluster: Option<ClusterId>, deadline: Instant) -> Result<Vec<SessionInfo>> {
-    let node = introduce(conn, deadline)?;
-    // Any node may have taken the port of a stopped member.
-    if let Some((its, _)) = node.cluster_id().zip(cluster).filter(|(its, ours)| its != ours) {
-        return Err(Error::misuse(format!("it belongs to another cluster, {its}")));
-    }
-    node.check_release()?;
+/// Returns the connected node's sessions. A node without a profile is not asked, because an old dqlite would never answer.
+fn sessions_if_supported(conn: &mut Conn, node: &Introduction, deadline: Instant) -> Result<Vec<SessionInfo>> {
     match node.profile {
         Some(_) => ask_sessions(conn, 0, deadline),
         None => Err(Error::misuse("it runs go-dqlite, which cannot list or end sessions")),

@@ -60,7 +60,7 @@ impl Client {
 
     fn state_of(&self, address: &str, deadline: Instant) -> Result<Option<More>> {
         let limit = deadline.min(Instant::now() + limits::PROBE);
-        more(&mut self.connector.dial(address, limit)?, limit)
+        more(&mut self.connector.dial_member(address, limit)?.0, limit)
     }
 
     /// Diagnoses why the leadership transfer to `member` failed, for the error message. Returns None if the deadline has passed.

@@ -1,0 +1,75 @@
+//! Stops a new node without a list that has founded a cluster at the address of another cluster's member.
+//!
+//! That node is either the member, which has lost its disk, or belongs to another project. Nothing tells which, so it neither
+//! joins nor serves. The members cannot stop it: they only tell it, with a CONNECT request, whom to ask.
+
+use std::time::{Duration, Instant};
+
+use crate::client::{Report, members_of};
+use crate::error::{Detail, Error, Result};
+use crate::net::Address;
+use crate::node::directory::cluster_identity;
+use crate::node::directory::files::REPLACED;
+use crate::node::instance::Instance;
+use crate::node::instance::address_check::signal;
+use crate::node::membership::split_cluster::list;
+
+/// No member has this id. With a member's id, an empty node of 0.9 would join the sender's cluster.
+const WORD: u64 = u64::from_le_bytes(*b"occupied");
+const ANSWER: Duration = Duration::from_secs(1);
+const AGAIN: Duration = Duration::from_secs(2);
+
+/// Tells the lone nodes of other clusters among `reports` that they have a member's address. Raft never connects to a spare or
+/// to a foreign node. `told` is the time of the last message.
+pub(super) fn tell(node: &Instance, reports: &[Report], told: &mut Option<Instant>) {
+    let callbacks = node.callbacks();
+    if callbacks.is_removed() || told.is_some_and(|at| at.elapsed() < AGAIN) {
+        return;
+    }
+    let lone = reports
+        .iter()
+        .filter(|it| it.members.len() == 1 && callbacks.foreign.contains(&it.address));
+    for address in lone.flat_map(|it| Address::parse_peer(&it.address, "address")) {
+        signal(WORD, &node.me().address, &address, node.tls(), ANSWER);
+        *told = Some(Instant::now());
+    }
+}
+
+/// Ends this node's service and fails, if it is such a founder and the node at `peer` lists it. `lone_node` looks after a node
+/// with a list.
+pub(super) fn check(node: &Instance, peer: &str) -> Result<()> {
+    let (me, callbacks) = (&node.me().address, node.callbacks());
+    if !callbacks.has_founded() || node.config().cluster.iter().any(|it| it.to_string() != *me) || !node.status()?.lone
+    {
+        return Ok(());
+    }
+    let members = members_of(&Address::parse_peer(peer, "address")?, node.tls(), ANSWER);
+    let lists = |address: &str| members.iter().any(|it| it.address == address);
+    // `peer` may be another name of this node, or may have joined it meanwhile.
+    if !lists(me) || !lists(peer) || !node.status()?.lone || !callbacks.has_founded() {
+        return Ok(());
+    }
+    let dir = node.dir();
+    let reason = format!(
+        "this node has founded a cluster of its own at {me}, but that is the address of a member of another cluster ({}); it \
+         serves no more. What to do: if this host is that member, rename {}, and start it with the setting `cluster` and an empty \
+         data directory that has only its *.crt and *.key files, if any. `dqlitepy extract RENAMED FOLDER` saves what was written \
+         here. If it belongs to another project, give it another port, and delete {}",
+        list(&members),
+        dir.display(),
+        dir.join(REPLACED).display()
+    );
+    // Otherwise a supervisor's restart, or the next worker, would serve again.
+    let stored = callbacks
+        .identity()
+        .id()
+        .map(|id| cluster_identity::note_replacement(dir, id, &reason));
+    let mut verdict = Error::misuse(reason).with_detail(Detail::Yielded);
+    if let Some(Err(error)) = stored {
+        verdict = verdict.with(format!("a restart will forget this refusal: {error}"));
+    }
+    // At once, because the engine would still acknowledge the writes of other processes.
+    node.close_listener();
+    callbacks.lose(verdict.clone());
+    Err(verdict)
+}
