@@ -41,7 +41,7 @@ def test_a_cluster_without_the_old_data_deletes_none_of_it(node: Cluster, folder
         for days_ago in (15, 12, 9, 6, 3):
             sql(new, f"PRAGMA user_version = {days_ago}")
             with clock.applied(-days_ago * DAY):
-                done = run("backup", new.list, folder.name, "--keep", "1d")
+                done = run("backup", new.list, folder.name, "--keep", "1d", *(["--take-over"] if days_ago == 15 else []))
             assert (done.returncode, "deleted" in done.stdout) == (0, False)
             assert (f"--from-cluster {old}" in done.stderr) == (days_ago == 15)
     assert len(listed(folder)["histories"]) < 6
@@ -63,7 +63,7 @@ def test_a_restore_leaves_out_an_owner_that_was_passed_over(
     ok("backup", node.list, folder.name)
     with new_cluster("staging") as staging:
         fill(staging, "test", "test.db")
-        ok("backup", staging.list, folder.name)
+        ok("backup", staging.list, folder.name, "--take-over")
         chosen = status([node, staging][source])["cluster_id"]
     options = ["--restore-from", folder.name, "--restore-from-cluster", chosen, "--backup", folder.name]
     with new_cluster("rebuilt", *options) as rebuilt:
@@ -71,13 +71,6 @@ def test_a_restore_leaves_out_an_owner_that_was_passed_over(
         for choice in ([], ["--from-cluster", status(rebuilt)["cluster_id"]]):
             plan = json.loads(ok("restore", node.list, folder.name, "--dry-run", "--json", *choice))
             assert [database["name"] for database in plan["databases"]] == expected
-
-
-def test_serve_warns_if_restore_from_was_forgotten(node: Cluster, folder: Folder) -> None:
-    fill(node, "old", "users.db")
-    ok("backup", node.list, folder.name)
-    with new_cluster("forgetful", "--backup", folder.name) as new:
-        new[1].wait_for_log(f"--from-cluster {status(node)['cluster_id']}")
 
 
 def test_a_recovered_cluster_records_the_deletion_of_an_inherited_database(node: Cluster, folder: Folder) -> None:
@@ -103,8 +96,7 @@ def test_a_restore_and_the_list_name_the_same_living_clusters(node: Cluster, fol
         assert rebuilt[1].stop() == 0
         # Without a heartbeat the next cluster need not wait.
         next(folder.root.glob("v2/.clusters/*.heartbeat")).unlink()
-        with new_cluster("staging") as staging:
-            fill(staging, "test", "app.db")
+        with new_cluster("staging", "--restore-from", folder.name) as staging:
             ok("backup", staging.list, folder.name)
             rebuilt[1].serve()
             rebuilt[1].wait_for_log("both write")
@@ -150,8 +142,8 @@ def test_a_deletion_between_backups_is_not_listed_as_restorable(node: Cluster, f
 
 
 def test_options_without_effect_and_risky_stores_give_warnings(node: Cluster, folder: Folder) -> None:
+    ok("backup", "--create", folder.name)
     with new_cluster("empty", "--restore-from", folder.name) as empty:
-        assert re.search("warning.*the cluster starts empty", empty[1].log())
         assert empty[1].stop() == 0
         empty[1].serve(None, "--restore-time", rfc3339(time.time()))
         empty[1].wait_for_log("--restore-time is ignored")

@@ -312,6 +312,7 @@ def runs_backup(cluster: Cluster) -> list[Server]:
 def test_members_share_a_store_and_a_new_cluster_is_filled_from_it(store: Store, tmp_path: Path) -> None:
     Path("key").write_text(IDENTITY)
     options = ["--backup", store.name, "--backup-recipient", RECIPIENT, "--restore-from", store.name, "--restore-identity", "key"]
+    ok("backup", "--create", store.name)
     with cluster_of(tmp_path / "old", 3, *options) as cluster:
         wait_until(lambda: len(runs_backup(cluster)) == 1, what="one active member")
         write_and_wait(cluster, store, 1, "CREATE TABLE t(a)", "--identity", "key")

@@ -142,6 +142,7 @@ def test_a_single_backup_does_not_hide_the_later_steps_of_a_continuous_one(node:
 
 def test_a_copy_of_the_configuration_does_not_get_the_store(folder: Folder) -> None:
     options, http = ["--restore-from", folder.name, "--backup", folder.name], free_address()
+    ok("backup", "--create", folder.name)
     with one_node("production", *options) as production:
         write_and_wait(production, folder, 1, "CREATE TABLE t(a)")
         with Cluster(Path("staging").resolve(), 1, node=Server) as staging:
@@ -173,9 +174,10 @@ def test_a_restore_has_to_choose_between_two_living_clusters(node: Cluster, fold
     with one_node("staging") as staging:
         ids = [status(cluster)["cluster_id"] for cluster in (node, staging)]
         sql(staging, "CREATE TABLE t(a)", "test.db")
-        # Single backups leave no heartbeat, so the second cluster looks like a rebuilt one until the first returns.
         assert back_up(node, 1, 20) == ""
-        assert f"--from-cluster {ids[0]}" in back_up(staging, 91, 19)
+        # Single backups leave no heartbeat, so a restored copy looks like a rebuilt cluster until the first returns.
+        ok("restore", staging.list, folder.name, "--yes")
+        assert back_up(staging, 91, 19) == ""
         assert "both write" in back_up(node, 2, 18)
         for days_ago in (15, 12, 9, 6):
             assert "both write" in back_up(staging, 99, days_ago)
@@ -229,6 +231,7 @@ def test_an_empty_new_cluster_records_no_deletions(node: Cluster, folder: Folder
     ok("backup", node.list, folder.name)
     with one_node("new", "--backup", folder.name) as new:
         sql(new, "SELECT 1")
+        run("backup", new.list, folder.name, "--take-over")
         wait_until(lambda: list(folder.root.glob("v2/.clusters/*.heartbeat")), what="the start of the backup")
         assert new[1].stop() == 0
     assert stored_version(folder) == 1

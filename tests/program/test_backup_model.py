@@ -17,7 +17,8 @@ BUGS = {
     "deleted_between_backups": "is outdated",
     "deleted_during_restart": "is outdated",
     "empty_owner": "whether a restore warns of missing data",
-    "outdated_restore": "whether a restore warns of missing data",
+    "outdated_restore": "a cluster without the data has got the store",
+    "heir_only": "(another cluster has written to|a cluster without the data has got) the store",
     "heartbeat_alone": "a stale store passes the check",
 }
 CONTAINER_BUGS = {
@@ -35,14 +36,20 @@ PEER_BUGS = {
 }
 LOSS_BUGS = {"lost_end": "a stale store passes the check"}
 DEPLOYMENT_BUGS = dict.fromkeys(["restore_into_owner", "replaced_restore"], "the only backup of rows is gone")
+COPY_BUGS = {
+    "twin": "a twin is not noticed",
+    "earlier_drill": "a cluster without the data has got the store",
+    "unrelated_state": "an unrelated state is restored",
+}
 MODELS = {
+    "copies": COPY_BUGS,
     "containers": CONTAINER_BUGS,
     "moments": MOMENT_BUGS,
     "peers": PEER_BUGS,
     "losses": LOSS_BUGS,
     "deployments": DEPLOYMENT_BUGS,
 }
-BUGS |= CONTAINER_BUGS | MOMENT_BUGS | PEER_BUGS | LOSS_BUGS | DEPLOYMENT_BUGS
+BUGS |= CONTAINER_BUGS | MOMENT_BUGS | PEER_BUGS | LOSS_BUGS | DEPLOYMENT_BUGS | COPY_BUGS
 
 
 def test_each_marked_rule_has_a_case():

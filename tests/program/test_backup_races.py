@@ -56,6 +56,7 @@ def test_retention_keeps_a_purged_database_that_is_filled_again_meanwhile(tmp_pa
 @pytest.mark.parametrize("overlaps", [True, False])
 def test_a_node_that_cannot_claim_the_store_gets_ready_only_after_its_predecessor(tmp_path, mock, overlaps):
     both = ("--restore-from", STORE, "--backup", STORE)
+    ok("backup", "--create", STORE)
     for name in ("old", "new"):
         (tmp_path / name).mkdir()
     with servers(tmp_path / "old", 1, *both) as old, servers(tmp_path / "new", 1) as spare:

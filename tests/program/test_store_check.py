@@ -174,7 +174,7 @@ def test_each_cluster_that_was_not_carried_over_is_listed(node: Cluster, folder:
             Path(name).mkdir()
             new = stack.enter_context(servers(Path(name).resolve(), 1))
             sql(new, "CREATE TABLE t(a)")
-            assert set(named(run("backup", new.list, folder.name))) == set(ids)
+            assert set(named(run("backup", new.list, folder.name, "--take-over"))) == set(ids)
             ids.append(status(new)["cluster_id"])
         full, empty, present = ids
         restore = ("restore", new.list, folder.name, "--yes")

@@ -59,21 +59,18 @@ def records(folder: Folder) -> set[str]:
 @pytest.mark.parametrize("early_backup", [pytest.param("none", marks=pytest.mark.long), "without tables", "with a table"])
 def test_a_service_of_the_library_returns(node: Cluster, folder: Folder, early_backup: str) -> None:
     back_up(node, folder.name)
-    old = status(node)["cluster_id"]
     node[1].kill()
     with deployed("new") as hosts:
         if early_backup != "without tables":
             sql(hosts, TABLE)
-        if early_backup != "none":
-            with Follower(hosts, folder) as follower:
-                wait_until(lambda: "--from-cluster" in follower.log.read_text(), 30, "the takeover")
-                follower.stop()
         [command] = re.findall(r"`dqlitepy (restore .*?)`", RECIPE)
         restore = [{"DATA": hosts[2].dir, "STORE": folder.name}.get(word, word) for word in command.split()]
-        advice = re.findall(r"--from-cluster (\w+)", run(*restore).stderr)
-        assert advice == ([old] if early_backup == "with a table" else [])
-        ok(*restore, "--yes", *(f"--from-cluster={it}" for it in advice))
-        with Follower(hosts, folder, log="later.log") as follower:
+        if early_backup == "none":
+            ok(*restore, "--yes")
+        with Follower(hosts, folder) as follower:
+            if early_backup != "none":
+                wait_until(lambda: "is not backed up" in follower.log.read_text(), 30, "the refusal")
+                ok(*restore, "--yes")
             write_and_wait(hosts, folder, 1, "INSERT INTO note VALUES ('new')")
             ok("status", "--check", "--backup", folder.name, hosts[3].dir)
         assert "--from-cluster" not in follower.log.read_text() + run(*restore, "--dry-run").stderr
@@ -81,9 +78,13 @@ def test_a_service_of_the_library_returns(node: Cluster, folder: Folder, early_b
     assert [query_backup(folder, NOTES, "--database", name) for name in ("app.db", "users.db")] == [["old,new"], ["old"]]
 
 
-def test_the_recipe_for_serve_makes_one_cluster_in_file_mode(node: Cluster, folder: Folder) -> None:
+def test_the_recipe_for_serve_makes_one_cluster_in_file_mode(
+    node: Cluster, folder: Folder, monkeypatch: pytest.MonkeyPatch
+) -> None:
     back_up(node, folder.name)
     [command] = re.findall(r"^    dqlitepy (serve .*)", RECIPE.replace("\\\n", ""), re.M)
+    ok("secret", "cluster.secret")
+    monkeypatch.setenv("DQLITEPY_TLS_SECRET", "cluster.secret")
     with Cluster(new_folder("new"), 3, node=Server) as hosts:
         shared = {"10.0.0.1:9001,10.0.0.2:9001,10.0.0.3:9001": hosts.list, "s3://acme/db": folder.name}
         for host in hosts.nodes:
@@ -111,8 +112,8 @@ def test_only_a_whole_restore_into_another_cluster_is_recorded(node: Cluster, fo
         assert "since its restore" in fails("status", "--check", "--backup", folder.name, new.list)
 
 
-@pytest.mark.parametrize(("is_rewound", "options"), [(False, []), (True, ["--take-over"])])
-def test_a_drill_does_not_vouch_for_later_writes(node: Cluster, folder: Folder, is_rewound: bool, options: list[str]) -> None:
+@pytest.mark.parametrize("is_rewound", [False, True])
+def test_a_drill_does_not_vouch_for_later_writes(node: Cluster, folder: Folder, is_rewound: bool) -> None:
     back_up(node, folder.name)
     old = f"--from-cluster={status(node)['cluster_id']}"
     with servers(new_folder("new"), 1) as new:
@@ -120,7 +121,8 @@ def test_a_drill_does_not_vouch_for_later_writes(node: Cluster, folder: Folder, 
         for name in "app.db", "late.db":
             sql(node, f"{TABLE}; INSERT INTO note VALUES ('late')", name)
         ok("backup", node.list, folder.name)
-        messages = run("backup", new.list, folder.name, *options).stderr
+        assert "is not backed up" in fails("backup", new.list, folder.name)
+        messages = run("backup", new.list, folder.name, "--take-over").stderr
         first = max(folder.root.glob("v2/app.db/*"))
         wait_until(lambda: ok("backup", new.list, folder.name, "--keep=1s") and not first.exists(), 30, "the retention")
     assert query_backup(folder, NOTES, "--database=app.db", old) == ["old,late"]
@@ -212,7 +214,7 @@ def test_retention_keeps_restored_rows_that_no_later_backup_has(node: Cluster, f
     old = f"--from-cluster={status(node)['cluster_id']}"
     with servers(new_folder("lost"), 1) as lost:
         sql(lost, TABLE)
-        ok("backup", lost.list, folder.name)
+        ok("backup", lost.list, folder.name, "--take-over")
         ok("restore", lost.list, folder.name, "--yes", old)
     with servers(new_folder("new"), 1) as new:
         ok("restore", new.list, folder.name, "--yes")
@@ -228,13 +230,15 @@ def test_retention_keeps_rows_that_a_second_restore_has_replaced(node: Cluster, 
     old = f"--from-cluster={status(node)['cluster_id']}"
     with servers(new_folder("lost"), 1) as lost:
         sql(lost, TABLE)
-        ok("backup", lost.list, folder.name)
+        ok("backup", lost.list, folder.name, "--take-over")
     with servers(new_folder("new"), 1) as new:
         ok("restore", new.list, folder.name, "--yes", old)
         ok("restore", new.list, folder.name, "--yes", "--database=app.db", "--as=copy.db")
         assert records(folder)
         ok("restore", new.list, folder.name, "--yes", *options)
-        ok("backup", new.list, folder.name)
+        if options:
+            assert "--take-over" in fails("backup", new.list, folder.name)
+        ok("backup", new.list, folder.name, *(["--take-over"] if options else []))
         first = max(folder.root.glob("v2/app.db/*"))
         wait_until(lambda: ok("backup", new.list, folder.name, "--keep=1s") and not first.exists(), 30, "the retention")
     assert query_backup(folder, NOTES, "--database=app.db", old) == ["old"]

@@ -34,6 +34,7 @@ def store(tmp_path, monkeypatch):
 
 @pytest.fixture
 def both(store):
+    execute(PROGRAM, "backup", "--create", store)
     return ("--restore-from", store, "--backup", store)
 
 
@@ -65,10 +66,10 @@ def test_a_job_whose_last_commit_misses_the_store_fails(host, store, end):
     assert (done.returncode, "the last commits may be missing" in done.stderr) == (70, True)
 
 
-def test_a_job_waits_out_the_heartbeat_of_an_unrelated_cluster(hosts, store):
-    for number in range(2):
-        hosts(1)[1].once("--backup", store, program=insert(number))
-    assert stored_rows(store) == ["1"]
+def test_a_job_without_the_data_of_the_store_fails(hosts, store):
+    hosts(1)[1].once("--backup", store, program=insert(0))
+    done = hosts(1)[1].once("--backup", store, program=insert(1), check=False)
+    assert (done.returncode, "is not backed up" in done.stderr, stored_rows(store)) == (70, True, ["0"])
 
 
 def test_hosts_that_stop_one_after_the_other_succeed(hosts, store):

@@ -8,9 +8,10 @@ import time
 from contextlib import suppress
 
 import pytest
+from support import PROGRAM
 from support.metrics import metric_values
 
-from .hosts import PROGRAMS, need
+from .hosts import PROGRAMS, execute, need
 from .recipes import Balancer, Recipe, wait_slowly
 from .services import Gitea, JupyterHub, Synapse, Trac, Wagtail
 from .visitors import NOT_ACKNOWLEDGED
@@ -61,10 +62,11 @@ def backed_up_until(cluster):
     return max(times, default=0) - 2
 
 
-def survives_its_hosts(kind, cluster):
+def survives_its_hosts(kind, cluster, way="--mount"):
     recipe, store = Recipe(kind.__name__), cluster.work / "store"
+    recipe.command = recipe.command.replace("--mount", way)
     need(PROGRAMS / recipe.name / "complete")
-    store.mkdir()
+    execute(PROGRAM, "backup", "--create", store)
     balancer = Balancer(cluster)
 
     def boot(*machines):
@@ -115,16 +117,21 @@ def survives_its_hosts(kind, cluster):
     user.finds_everything(rebuilt)
 
 
+both_ways = pytest.mark.parametrize("way", [pytest.param("--mount", marks=pytest.mark.needs("fuse")), "--no-mount"])
+
+
 @pytest.mark.needs("openssl")
-def test_trac_survives_its_hosts(machines):
-    survives_its_hosts(Trac, machines)
+@both_ways
+def test_trac_survives_its_hosts(machines, way):
+    survives_its_hosts(Trac, machines, way)
 
 
 @pytest.mark.long
 @pytest.mark.downloads
 @pytest.mark.parametrize("kind", [Synapse, Wagtail, JupyterHub])
-def test_a_large_program_survives_its_hosts(kind, machines):
-    survives_its_hosts(kind, machines)
+@both_ways
+def test_a_large_program_survives_its_hosts(kind, machines, way):
+    survives_its_hosts(kind, machines, way)
 
 
 @pytest.mark.long

@@ -20,7 +20,7 @@ def in_own_network(*command, **options):
 
 
 @pytest.mark.needs("sqlite3")
-@pytest.mark.parametrize("options", [(), ("--address", "[::1]:9001")])
+@pytest.mark.parametrize("options", [(), ("--address", "[::1]:9001", "--require-tls=no")])
 def test_the_variables_of_the_image_suffice(tmp_path, options):
     variables = dict(re.findall(r"^ENV (\w+)=(.*)", (ROOT / "packaging/container/Containerfile").read_text(), re.M))
     variables["DQLITEPY_DIR"] = tmp_path / "node"
@@ -58,7 +58,7 @@ def test_the_unit_restarts_until_the_backups_disk_is_there(host, tmp_path):
     for option in ("--backup", "--restore-from"):
         done = host.once(option, tmp_path / "mount/store", check=False)
         assert done.returncode == 70, done.stderr
-    (tmp_path / "disk/store").mkdir(parents=True)
+    execute(PROGRAM, "backup", "--create", tmp_path / "disk/store")
     host.once("--restore-from", tmp_path / "mount/store", "--backup", tmp_path / "mount/store")
 
 

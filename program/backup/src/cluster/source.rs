@@ -30,6 +30,8 @@ pub struct Survey {
     pub cluster: ClusterId,
     /// The leader's address.
     pub leader: String,
+    /// The leader's term; 0 from go-dqlite.
+    pub term: u64,
     /// The last entry of the raft log that the leader has applied. This and `databases` are None from go-dqlite.
     pub index: Option<u64>,
     pub databases: Option<BTreeMap<String, Listed>>,
@@ -211,6 +213,7 @@ impl Remote {
             asked,
             cluster: cluster.unwrap_or(ClusterId::UNKNOWN),
             leader,
+            term: status["term"].as_u64().unwrap_or(0),
             index: status["applied_index"].as_u64(),
             databases: listed,
         })

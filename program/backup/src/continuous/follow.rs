@@ -27,8 +27,9 @@ use crate::format::paths::{CATALOG, is_generated};
 use crate::moment::Moment;
 use crate::ownership::claim::{Standing, Verdict};
 use crate::ownership::heartbeat::{
-    Coverage, RENEW_EVERY, lacks_heartbeat, last_single_backup, note_stop, write_heartbeat,
+    Coverage, EXPIRY, RENEW_EVERY, lacks_heartbeat, last_single_backup, note_stop, write_heartbeat,
 };
+use crate::ownership::twins;
 use crate::variation::keeps;
 use crate::writing::files_first::FILES;
 use crate::writing::job::Job;
@@ -340,6 +341,8 @@ impl Supervisor {
         });
         is_due.then(|| {
             let job = Arc::clone(&self.job);
+            // A file that cannot be read must not stop this backup. The next check tries again.
+            let _ = twins::note(&*job.target.store, &*job.source, survey);
             let verdict = job.claim_store(cluster)?;
             job.log_standing(&verdict);
             let (may_write, writer) = (verdict.may_write(), verdict.succession.cluster);
@@ -353,7 +356,7 @@ impl Supervisor {
             }
             self.verdict = Some((verdict, Moment::now()));
             if may_write {
-                write_heartbeat(&*job.target.store, writer, &survey.leader, self.coverage())?;
+                write_heartbeat(&*job.target.store, writer, survey, self.coverage())?;
                 self.search_store(survey, writer)?;
             }
             Ok(())
@@ -445,11 +448,14 @@ impl Supervisor {
         if is_complete {
             self.job.metrics.confirm(stopped);
         }
-        self.end_histories(idle);
+        // An heir may have been restored since the cluster was lost, and new marks would outdate its record.
+        if first.is_some() || self.surveyed.is_some_and(|surveyed| surveyed.elapsed() < EXPIRY) {
+            self.end_histories(idle);
+        }
         if let Some(Origin { survey, succession, .. }) = &first {
             let is_alone = || self.job.source.members().is_ok_and(|members| members.len() == 1);
             let is_final = is_complete && self.job.expects_successor && is_alone();
-            note_stop(&*self.job.target.store, succession.cluster, &survey.leader, is_final);
+            note_stop(&*self.job.target.store, succession.cluster, survey, is_final);
         }
     }
 

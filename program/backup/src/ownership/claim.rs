@@ -1,8 +1,10 @@
 //! Decides whether a cluster may write to a store that another cluster may own.
 //!
-//! A cluster that was rebuilt or recovered has a new id, and so has a copy for tests. Only the old owner tells them apart:
-//! it is dead in the first case. A continuous backup therefore rewrites a heartbeat file, and a new cluster watches that
-//! file before it claims the store. Once it has seen a heartbeat, it records that and never claims the store by itself.
+//! Only an *heir* may claim a store that has an owner: a cluster that was restored from the store, or recovered from an owner.
+//!
+//! A copy for tests is an heir too. Only the old owner tells it from a successor: the successor's is dead. A continuous backup
+//! therefore rewrites a heartbeat file, and an heir watches that file before it claims the store. Once it has seen a
+//! heartbeat, it records that and never claims the store by itself.
 
 use std::time::Duration;
 
@@ -10,9 +12,9 @@ use dqlitepy_base::failure::Result;
 use serde_json::{Value, json};
 
 use super::descent::CHANGED;
-use super::heartbeat::{EXPIRY, RENEW_EVERY, heartbeat_path, read_json};
+use super::heartbeat::{EXPIRY, RENEW_EVERY, heartbeat_path, read_json, signers};
 use super::owners::{Digest, Event, Owners, Succession};
-use super::roster;
+use super::{roster, twins};
 use crate::cluster::source::Source;
 use crate::format::names::ClusterId;
 use crate::moment::Moment;
@@ -27,7 +29,7 @@ const LIST_EVERY: Duration = Duration::from_secs(60);
 pub enum Standing {
     /// It writes, and no other cluster does.
     Owner,
-    /// It writes, and so does another living cluster: one of them claimed the store while the other was silent.
+    /// It writes, and so does another living cluster: an heir that claimed the store while the owner was silent, or a twin.
     Shared,
     /// It watches the owner's heartbeat, and claims the store if that has stopped.
     Waiting,
@@ -42,6 +44,7 @@ pub struct Verdict {
     /// The cluster that asked, and the store's newest owner.
     pub cluster: ClusterId,
     owner: ClusterId,
+    has_twins: bool,
     /// The histories that the cluster continues if it writes.
     pub succession: Succession,
     /// Is set once, when the cluster claims the store without having an earlier owner's data.
@@ -62,6 +65,14 @@ impl Verdict {
 
     /// Explains the standing to the operator; None for the sole owner.
     pub fn message(&self, store: &dyn Store) -> Option<String> {
+        if self.has_twins && self.may_write() {
+            return Some(format!(
+                "{} {}. What to do: {}",
+                store.name(),
+                twins::PROBLEM,
+                twins::REMEDY
+            ));
+        }
         let (store, cluster) = (store.name(), self.cluster);
         let owner = self
             .owner
@@ -69,8 +80,8 @@ impl Verdict {
             .map(|owner| format!(" ({owner})"))
             .unwrap_or_default();
         let advice = format!(
-            "What to do: give each cluster its own store. To give this store to one of them, run `dqlitepy backup CLUSTER \
-             {store} --take-over` for it"
+            "give each cluster its own store. To give this store to one of them, run `dqlitepy backup CLUSTER {store} \
+             --take-over` for it"
         );
         Some(match self.standing {
             Standing::Owner => return None,
@@ -80,13 +91,12 @@ impl Verdict {
             ),
             Standing::Shared => format!(
                 "this cluster ({cluster}) and another living cluster both write to {store}, so a restore has to choose \
-                 between them. {advice}"
+                 between them. What to do: {advice}"
             ),
-            Standing::Refused => {
-                format!(
-                    "this cluster ({cluster}) is not backed up: {store} belongs to another cluster{owner}. {advice}"
-                )
-            }
+            Standing::Refused => format!(
+                "this cluster ({cluster}) is not backed up: {store} belongs to another cluster{owner}. What to do: if this \
+                 cluster replaces that one, fill it with `dqlitepy restore CLUSTER {store}`. Otherwise {advice}"
+            ),
         })
     }
 }
@@ -121,8 +131,8 @@ struct Watch {
 }
 
 impl Claimant {
-    /// Finds out what `cluster` may do, and claims the store for it if that is allowed. A cluster without an id cannot be
-    /// told from the owner, and writes in the owner's name.
+    /// Finds out what `cluster` may do, and claims the store for it if that is allowed. A cluster without an id writes
+    /// in the owner's name, unless the owner's leaders are not among its members.
     pub fn look(
         &mut self,
         store: &dyn Store,
@@ -174,7 +184,9 @@ impl Claimant {
             owners.record(store, writer, Event::Rival)?;
         }
         let was_writer = owners.writers().contains(&writer);
-        let standing = if cluster == ClusterId::UNKNOWN || was_writer {
+        let standing = if cluster == ClusterId::UNKNOWN && is_stranger(store, source, writer)? {
+            Standing::Refused
+        } else if cluster == ClusterId::UNKNOWN || was_writer {
             if owners.is_shared() {
                 Standing::Shared
             } else {
@@ -199,6 +211,7 @@ impl Claimant {
             standing,
             cluster,
             owner: owners.current(),
+            has_twins: owners.has_twins(),
             succession: owners.succession(writer),
         })
     }
@@ -221,6 +234,16 @@ impl Claimant {
                 return Ok(Standing::Refused);
             }
         }
+        let mut ids = Vec::from_iter(source.recovered_from()?.into_keys());
+        let is_recovered = owners.writers().iter().any(|owner| ids.contains(owner));
+        let needs_restore = owners.current().known().is_some() && !is_recovered && keeps("heir_only");
+        ids.push(cluster);
+        let (restores, others): (Vec<_>, Vec<_>) =
+            (owners.pending_restores().into_iter()).partition(|it| ids.contains(&it.cluster));
+        // The store may have refused the record of a first start's restore. This refusal is not recorded, so a restore ends it.
+        if needs_restore && restores.is_empty() && self.restored_at.is_none() {
+            return Ok(Standing::Refused);
+        }
         let heartbeats = read_heartbeats(store, source, owners)?;
         if !has_ended && !heartbeats.is_empty() {
             self.watch.take_if(|watch| watch.clusters != clusters);
@@ -237,15 +260,36 @@ impl Claimant {
                 return Ok(Standing::Waiting);
             }
         }
+        // The owner is silent, so its backups no longer change.
+        if needs_restore && !restores.is_empty() {
+            let outdated = restores.iter().map(|it| owners.is_outdated(store, *it, digest));
+            if !outdated.collect::<Result<Vec<_>>>()?.contains(&false) {
+                return Ok(Standing::Refused);
+            }
+        }
         owners.forget_outdated_restores(store, cluster, digest)?;
         owners.record_recovery(store, source, cluster, digest)?;
         owners.record(store, cluster, Event::Claimed)?;
+        // The clusters of earlier drills will lack this one's writes. A store may forbid deletions.
+        for drill in others.iter().filter(|_| keeps("earlier_drill")) {
+            let _ = store.delete(&drill.path());
+        }
         Ok(if owners.is_shared() {
             Standing::Shared
         } else {
             Standing::Owner
         })
     }
+}
+
+/// Whether the owner's last backups came from other leaders than the members of this cluster.
+fn is_stranger(store: &dyn Store, source: &dyn Source, owner: ClusterId) -> Result<bool> {
+    let signers = owner.known().map_or(Ok(Vec::new()), |owner| signers(store, owner))?;
+    if signers.is_empty() {
+        return Ok(false);
+    }
+    let members = source.members()?;
+    Ok(signers.iter().all(|(leader, _)| !members.contains(leader)))
 }
 
 /// Returns the heartbeats of all other clusters that may write.

@@ -1,6 +1,6 @@
 //! The store's record of the clusters from which a cluster has got its data.
 //!
-//! Owning a store after another cluster does not prove that: the operator may have forgotten the restore. Without a
+//! Owning a store after another cluster does not prove that: `--take-over` needs no restore. Without a
 //! record, the missing databases are not deletions, and the other cluster's last backups are the only copy of its data.
 
 use std::io::{self, Read};
@@ -13,7 +13,7 @@ use crate::store::Store;
 /// No database has this folder, because a leading dot in a database's name is escaped.
 pub const FOLDER: &str = "v2/.clusters";
 
-/// Holds the name of the latest record in `FOLDER`, so that a running backup need not list that to notice it.
+/// Names the latest record in `FOLDER`, so that a running backup need not list that to notice it.
 pub(super) const CHANGED: &str = "notes/owners.json";
 
 /// Tells running backups of a new record. After a failure they notice it at their next listing.
@@ -55,9 +55,10 @@ impl Descent {
     /// `digest` describes the source's backups at the time of a restore. A record with an empty one is never outdated,
     /// and lets retention delete nothing.
     pub fn record(self, store: &dyn Store, digest: &str) -> Result<()> {
-        store
-            .write(&self.path(), digest.as_bytes())
-            .inspect(|()| announce(store, &self.name()))
+        store.write(&self.path(), digest.as_bytes())?;
+        // A repeated restore has the same name.
+        announce(store, &format!("{} {digest}", self.name()));
+        Ok(())
     }
 
     /// Returns None if the record is gone.

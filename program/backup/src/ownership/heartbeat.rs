@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use super::descent::FOLDER;
 use crate::clock::Time;
+use crate::cluster::source::Survey;
 use crate::format::names::ClusterId;
 use crate::moment::Moment;
 use crate::store::Store;
@@ -34,9 +35,10 @@ fn single_backup_path(cluster: ClusterId) -> String {
     format!("{FOLDER}/{cluster}.single")
 }
 
-fn write_sign(store: &dyn Store, path: &str, leader: &str, mut content: Value) -> Result<()> {
+fn write_sign(store: &dyn Store, path: &str, survey: &Survey, mut content: Value) -> Result<()> {
     let now = Moment::now();
-    (content["member"], content["renewed"], content["uptime"]) = (leader.into(), now.wall.0.into(), now.steady.into());
+    (content["member"], content["term"]) = (survey.leader.as_str().into(), survey.term.into());
+    (content["renewed"], content["uptime"]) = (now.wall.0.into(), now.steady.into());
     store.write(path, content.to_string().as_bytes())
 }
 
@@ -46,25 +48,30 @@ fn read_sign(store: &dyn Store, path: &str) -> Option<(Time, String)> {
     Some((Time(sign["renewed"].as_u64()?), sign["member"].as_str()?.to_owned()))
 }
 
-/// Tells other clusters that this one is alive. `leader` is its leader's address.
-pub fn write_heartbeat(store: &dyn Store, cluster: ClusterId, leader: &str, coverage: Option<Coverage>) -> Result<()> {
+/// Tells other clusters that this one is alive.
+pub fn write_heartbeat(
+    store: &dyn Store,
+    cluster: ClusterId,
+    survey: &Survey,
+    coverage: Option<Coverage>,
+) -> Result<()> {
     let (since, until) = coverage.map(|it| (it.since.0, it.until.0)).unzip();
     write_sign(
         store,
         &heartbeat_path(cluster),
-        leader,
+        survey,
         json!({"stopped": false, "since": since, "until": until, "versions": true}),
     )
 }
 
 /// Records that the continuous backup has stopped. The cluster must have answered just now, because this is a heartbeat too.
 /// `is_final` if its only node stops for good, and the store has everything.
-pub fn note_stop(store: &dyn Store, cluster: ClusterId, leader: &str, is_final: bool) {
+pub fn note_stop(store: &dyn Store, cluster: ClusterId, survey: &Survey, is_final: bool) {
     // Without it, the backup only seems to run for a few seconds more.
     let _ = write_sign(
         store,
         &heartbeat_path(cluster),
-        leader,
+        survey,
         json!({"stopped": true, "final": is_final, "versions": true}),
     );
 }
@@ -75,8 +82,8 @@ pub fn is_final(store: &dyn Store, cluster: ClusterId) -> Result<bool> {
 }
 
 /// Records a single backup for `last_sign` and `last_single_backup`. A store that forbids replacing files keeps the first record.
-pub fn note_single_backup(store: &dyn Store, cluster: ClusterId, leader: &str) {
-    let _ = write_sign(store, &single_backup_path(cluster), leader, json!({"stopped": true}));
+pub fn note_single_backup(store: &dyn Store, cluster: ClusterId, survey: &Survey) {
+    let _ = write_sign(store, &single_backup_path(cluster), survey, json!({"stopped": true}));
 }
 
 /// Returns a value that changes whenever a single backup of the cluster begins or ends.
@@ -87,6 +94,25 @@ pub fn last_single_backup(store: &dyn Store, cluster: ClusterId) -> Result<Optio
 /// Returns when a cluster last wrote to the store, and its leader's address then.
 pub fn last_sign(store: &dyn Store, cluster: ClusterId) -> Option<(Time, String)> {
     read_sign(store, &heartbeat_path(cluster)).max(read_sign(store, &single_backup_path(cluster)))
+}
+
+/// Returns the leader's address and term in the cluster's last heartbeat and at its last single backup. 0.9 records no term.
+pub(super) fn signers(store: &dyn Store, cluster: ClusterId) -> Result<Vec<(String, Option<u64>)>> {
+    let mut signers = Vec::new();
+    for path in [heartbeat_path(cluster), single_backup_path(cluster)] {
+        let sign = read_json(store, &path)?.unwrap_or_default();
+        signers.extend(
+            sign["member"]
+                .as_str()
+                .map(|leader| (leader.to_owned(), sign["term"].as_u64())),
+        );
+    }
+    Ok(signers)
+}
+
+pub(super) fn forget_signs(store: &dyn Store, cluster: ClusterId) -> Result<()> {
+    store.delete(&heartbeat_path(cluster))?;
+    store.delete(&single_backup_path(cluster))
 }
 
 /// What the last backup of a cluster has left.

@@ -5,3 +5,4 @@ pub mod descent;
 pub mod heartbeat;
 pub mod owners;
 pub mod roster;
+pub mod twins;

@@ -37,12 +37,20 @@ pub type Digest = fn(&dyn Store, &Succession) -> Result<Newest>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Event {
-    /// The cluster became the owner, because the store had none or the owner showed no sign of life.
+    /// The cluster became the owner, because the store had none, or as the heir of an owner that showed no sign of life.
     Claimed,
     /// The cluster became the owner by `--take-over`. Earlier owners may not write any more.
     Forced,
     /// The cluster was alive while another one owned the store.
     Rival,
+    /// A copy of the owner's data directory has written to the store too, with the same id.
+    Twin,
+}
+
+impl Event {
+    fn is_claim(self) -> bool {
+        matches!(self, Self::Claimed | Self::Forced)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -58,6 +66,7 @@ impl Record {
             Event::Claimed => "claimed",
             Event::Forced => "forced",
             Event::Rival => "rival",
+            Event::Twin => "twin",
         };
         format!("{:010}-{}.{event}", self.generation, self.cluster)
     }
@@ -65,7 +74,7 @@ impl Record {
     fn parse(name: &str) -> Option<Self> {
         let (generation, rest) = name.split_once('-')?;
         let (generation, cluster) = (generation.parse().ok()?, ClusterId::parse(rest.get(..32)?).ok()?);
-        let records = [Event::Claimed, Event::Forced, Event::Rival].map(|event| Self {
+        let records = [Event::Claimed, Event::Forced, Event::Rival, Event::Twin].map(|event| Self {
             generation,
             cluster,
             event,
@@ -153,7 +162,7 @@ impl Owners {
     /// Adds a record to the store.
     pub fn record(&mut self, store: &dyn Store, cluster: ClusterId, event: Event) -> Result<()> {
         let record = Record {
-            generation: self.generation().saturating_add(u32::from(event != Event::Rival)),
+            generation: self.generation().saturating_add(u32::from(event.is_claim())),
             cluster,
             event,
         };
@@ -163,20 +172,33 @@ impl Owners {
         Ok(())
     }
 
-    /// Before a cluster's first claim, deletes its records of restores after which the source has stored more, as after a
-    /// drill. They would let its backup delete the only copy of those writes.
+    /// Returns the records of the restores into clusters that have never owned the store, nor been refused it.
+    pub fn pending_restores(&self) -> Vec<Descent> {
+        let is_new = |it: &Descent| self.records.iter().all(|record| record.cluster != it.cluster);
+        self.descents.iter().copied().filter(is_new).collect()
+    }
+
+    /// Whether the record is gone, or its source has stored more since the restore, as after a drill.
+    pub fn is_outdated(&self, store: &dyn Store, descent: Descent, digest: Digest) -> Result<bool> {
+        let is_outdated = match descent.digest(store)?.as_deref().map(str::trim) {
+            Some(then) => !then.is_empty() && then != digest(store, &self.lineage(descent.source))?.hash,
+            None => true,
+        };
+        Ok(is_outdated && keeps("outdated_restore"))
+    }
+
+    /// Before a cluster's first claim, deletes its outdated records of restores. They would let its backup delete the only
+    /// copy of the later writes.
     pub fn forget_outdated_restores(&mut self, store: &dyn Store, cluster: ClusterId, digest: Digest) -> Result<()> {
-        if self.last_claim(cluster).is_some() || !keeps("outdated_restore") {
+        if self.last_claim(cluster).is_some() {
             return Ok(());
         }
         for descent in self.descents.clone().into_iter().filter(|it| it.cluster == cluster) {
-            match descent.digest(store)?.as_deref().map(str::trim) {
-                Some(then) if then.is_empty() || then == digest(store, &self.lineage(descent.source))?.hash => continue,
-                Some(_) => store.delete(&descent.path())?,
-                None => {}
+            if self.is_outdated(store, descent, digest)? {
+                store.delete(&descent.path())?;
+                self.descents.retain(|it| *it != descent);
+                self.proven.retain(|it| *it != descent);
             }
-            self.descents.retain(|it| *it != descent);
-            self.proven.retain(|it| *it != descent);
         }
         Ok(())
     }
@@ -276,6 +298,39 @@ impl Owners {
         (self.descents.iter()).any(|descent| descent.source == cluster && self.last_claim(descent.cluster).is_some())
     }
 
+    /// Returns an owner that has replaced `cluster` and began with its data, unless the operator has dismissed that owner.
+    pub fn later_heir(&self, cluster: ClusterId) -> Option<ClusterId> {
+        let last_seen = self
+            .records
+            .iter()
+            .filter(|it| it.cluster == cluster)
+            .map(|it| it.generation)
+            .max();
+        let heirs = self
+            .descents
+            .iter()
+            .filter(|it| it.source == cluster)
+            .map(|it| it.cluster);
+        heirs
+            .filter(|it| !self.dismissed.contains(it))
+            .find(|heir| self.last_claim(*heir) > last_seen)
+    }
+
+    /// Whether the cluster began with the state of an earlier time.
+    pub fn is_rewound(&self, cluster: ClusterId) -> bool {
+        (self.descents.iter()).any(|descent| descent.cluster == cluster && descent.is_rewound)
+    }
+
+    /// Returns the part of a cluster's lineage whose data it has never got.
+    pub fn unrelated_past(&self, cluster: ClusterId) -> Option<Succession> {
+        let previous = self
+            .lineage(cluster)
+            .members
+            .into_iter()
+            .find_map(|it| self.unrelated_predecessor(it))?;
+        Some(self.succession(previous))
+    }
+
     /// Returns the predecessor of a cluster that has not got its data from any cluster of the store.
     pub fn unrelated_predecessor(&self, cluster: ClusterId) -> Option<ClusterId> {
         let has_source = self.descents.iter().any(|descent| descent.cluster == cluster);
@@ -297,7 +352,7 @@ impl Owners {
 
     /// The records that made a cluster the owner.
     fn claims(&self) -> impl DoubleEndedIterator<Item = &Record> {
-        self.records.iter().filter(|record| record.event != Event::Rival)
+        self.records.iter().filter(|record| record.event.is_claim())
     }
 
     fn generation(&self) -> u32 {
@@ -338,11 +393,18 @@ impl Owners {
         records.any(|record| record.cluster == cluster && Some(record.generation) > claimed)
     }
 
+    /// Whether two nodes with the owner's id have written to the store since the last claim.
+    pub fn has_twins(&self) -> bool {
+        let generation = self.generation();
+        (self.records.iter()).any(|record| (record.event, record.generation) == (Event::Twin, generation))
+    }
+
     /// Whether two living clusters may write, so that nothing tells which of them has the right data.
     pub fn is_shared(&self) -> bool {
         let writers: BTreeSet<ClusterId> = self.writers().into_iter().collect();
         let mut generations = BTreeSet::new();
-        (writers.into_iter()).any(|writer| self.is_rival(writer) || !generations.insert(self.last_claim(writer)))
+        self.has_twins()
+            || (writers.into_iter()).any(|writer| self.is_rival(writer) || !generations.insert(self.last_claim(writer)))
     }
 
     /// Returns a cluster with its predecessors. An earlier owner that has turned out to be alive is no predecessor.

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use super::descent::FOLDER;
 use super::heartbeat::last_sign;
 use super::owners::{Digest, Owners, Succession};
+use super::twins;
 use crate::clock::Time;
 use crate::format::names::ClusterId;
 use crate::store::Store;
@@ -95,6 +96,13 @@ pub fn choose(store: &dyn Store, owners: &Owners, chosen: Option<ClusterId>) -> 
         Some(cluster) if owners.all().contains(&cluster) => Ok(owners.lineage(cluster)),
         Some(cluster) => Err(Failure::new(format!(
             "{name} has no backups of the cluster {cluster}. What to do: see `dqlitepy backup --list`"
+        ))),
+        None if owners.has_twins() => Err(Failure::new(format!(
+            "{name} {}, and the newest state may be the copy's. What to do: {}. If the original is lost, add --from-cluster {} \
+             (for serve and run: --restore-from-cluster), and a time before the copy's first backup",
+            twins::PROBLEM,
+            twins::REMEDY,
+            owners.current()
         ))),
         None if owners.is_shared() && keeps("no_choice") => {
             let describe = |id| match last_sign(store, id) {

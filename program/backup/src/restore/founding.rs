@@ -19,7 +19,7 @@ use dqlitepy_base::failure::{Cause, Failure, Result};
 use dqlitepy_common::secret::Secret;
 
 use super::plan::Choice;
-use super::{files, folder, successor};
+use super::{files, first_start, folder, successor};
 use crate::archive::catalog;
 use crate::clock::Time;
 use crate::cluster::connection::{Connection, text_rows};
@@ -58,7 +58,7 @@ struct Origin {
 }
 
 impl Origin {
-    /// Returns the options of `serve` that choose this state. `cluster` is the one whose backups are read.
+    /// Returns the options of `serve` that choose this state. `cluster` is the one whose data is restored.
     fn options(&self, cluster: ClusterId) -> String {
         let options = [
             Some(format!("--restore-from {}", self.store.name())),
@@ -78,6 +78,8 @@ pub struct Member<'a> {
     pub directory: &'a Path,
     /// The node's backup, if it goes to the store from which the node restores.
     pub continuation: Option<&'a Job>,
+    /// Its program has `--files`.
+    pub needs_files: bool,
     /// Is called again and again during the restore, and returns false to cancel it.
     pub proceed: &'a dyn Fn() -> bool,
 }
@@ -104,7 +106,7 @@ impl FirstStart {
             if time.is_some() {
                 log::warn!(
                     "--restore-time is ignored, because this node has data. What to do: remove the option, or \
-                     the next rebuild goes back to that time; `dqlitepy restore --time` sets a running cluster back"
+                     the next rebuild may refuse to start; `dqlitepy restore --time` sets a running cluster back"
                 );
             }
             return Ok(None);
@@ -155,10 +157,13 @@ impl FirstStart {
                 claim => claim?,
             };
             match (claim, &self.origin) {
-                (Claim::By(owner), origin) if owner == *address => {
+                // A container may get a new address after a failed start.
+                (Claim::By(owner), origin) if owner == *address || is_alone(member.connection) => {
                     let claim = databases::open(member.connection, CLAIM_DATABASE)?;
                     if let Some(origin) = origin {
                         as_leader(member.connection, || restore(origin, member, &claim)).map_err(explain)?;
+                    } else {
+                        successor::forget_owner(member.directory)?;
                     }
                     databases::remove(&claim)?;
                     break;
@@ -181,8 +186,11 @@ impl FirstStart {
                     continue;
                 }
                 (Claim::None { is_empty }, Some(Origin { store, .. })) => {
-                    let may_have_backups = || !catalog::databases(&**store).is_ok_and(|names| names.is_empty());
-                    if !(is_empty && began.elapsed() < CLAIM_WAIT && may_have_backups()) {
+                    let checked = is_empty
+                        .then(|| first_start::require_store(&**store).and_then(|()| catalog::databases(&**store)));
+                    let expects_claim = checked.as_ref().is_some_and(|it| !it.as_ref().is_ok_and(Vec::is_empty));
+                    if !(expects_claim && began.elapsed() < CLAIM_WAIT) {
+                        checked.transpose().map_err(explain)?;
                         log::info!("this node has joined a cluster, so it restores nothing itself");
                         break;
                     }
@@ -201,6 +209,11 @@ impl FirstStart {
             _ => Ok(member.node.release_clients()?),
         }
     }
+}
+
+fn is_alone(connection: &Connection) -> bool {
+    let members = || Ok::<_, Failure>(connection.client()?.members()?);
+    members().is_ok_and(|members| members.iter().map(|it| &it.address).eq([&connection.addresses]))
 }
 
 /// Runs `work`, and meanwhile takes the leadership back whenever another member has it.
@@ -282,10 +295,12 @@ fn restore(origin: &Origin, member: &Member<'_>, claim: &Session) -> Result<()> 
         }
     }
     if let Some(job) = member.continuation.filter(|_| complete.is_empty()) {
+        first_start::refuse_repetition(store, origin.time, origin.cluster)?;
         successor::note_owner(member.directory, job)?;
     }
     let plan = folder::plan(store, identities, &[], origin.time, origin.cluster)?;
-    record_options(claim, &origin.options(plan.cluster), &complete)?;
+    record_options(claim, &origin.options(plan.source), &complete)?;
+    first_start::require_content(store, &plan)?;
     // The catalog of `run` is stored last. Without it, the program would start on an empty folder.
     let lacks_catalog = plan.choices.iter().any(|choice| is_generated(&choice.database))
         && plan.choices.iter().all(|choice| choice.database != CATALOG)
@@ -303,7 +318,7 @@ fn restore(origin: &Origin, member: &Member<'_>, claim: &Session) -> Result<()> 
         )));
     }
     if plan.choices.is_empty() {
-        log::warn!(
+        log::info!(
             "there is no backup to restore in {}; the cluster starts empty",
             store.name()
         );
@@ -345,9 +360,13 @@ fn restore(origin: &Origin, member: &Member<'_>, claim: &Session) -> Result<()> 
         choice.warning().inspect(|warning| log::info!("{warning}"));
     }
     if plan.choices.iter().any(|choice| choice.target == FILES) {
-        for warning in files::complete(&plan, origin.time, &mut open(member, FILES)?)?.warnings {
-            log::warn!("{warning}");
+        let missing = files::complete(&plan, origin.time, &mut open(member, FILES)?)?;
+        missing.warnings.iter().for_each(|warning| log::warn!("{warning}"));
+        if missing.count > 0 {
+            report_once(claim, "the files that are named above")?;
         }
+    } else if member.needs_files && plan.choices.iter().any(|choice| choice.path.is_some()) {
+        report_once(claim, "all files of --files")?;
     }
     // No member backs up before the restore is complete.
     let status = member.connection.client()?.status(&member.connection.addresses)?;
@@ -356,6 +375,19 @@ fn restore(origin: &Origin, member: &Member<'_>, claim: &Session) -> Result<()> 
         log::warn!("{warning}");
     }
     Ok(())
+}
+
+/// Fails unless an earlier start has. The claim stays meanwhile, so the other members do not start the program either.
+fn report_once(claim: &Session, missing: &str) -> Result<()> {
+    if !text_rows(claim, "SELECT name FROM sqlite_schema WHERE name = 'reported'")?.is_empty() {
+        return Ok(());
+    }
+    claim.execute_batch("CREATE TABLE reported (unused)")?;
+    let message = format!(
+        "the databases are restored, but the backup lacks {missing}. What to do: start again to run without them, or give \
+         all members new data directories and restore another state"
+    );
+    Err(Failure::with_cause(Cause::NoBackup, message))
 }
 
 fn open(member: &Member<'_>, database: &str) -> Result<Session> {

@@ -28,6 +28,8 @@ const SINGLE_LIMIT: Duration = Duration::from_secs(3600);
 pub enum Staleness {
     /// A restore would read another cluster's backups, or would have to choose.
     Foreign(String),
+    /// A copy of the cluster's data directory writes to the store too.
+    Twins,
     /// The cluster was restored from the store, and its backup has not taken that over yet.
     Unclaimed(String),
     /// No backup runs.
@@ -48,6 +50,9 @@ pub fn judge(store: &dyn Store, survey: &Survey, warnings: &mut Vec<String>) -> 
     let owners = Owners::load(store)?;
     // The survey is as old as the check's wait, during which heartbeats continue.
     let (owner, now) = (owners.current(), Moment::now().wall);
+    if owners.has_twins() {
+        return Ok(Some(Staleness::Twins));
+    }
     if owners.is_shared() {
         return Ok(Some(Staleness::Foreign("has several living owners".to_owned())));
     }

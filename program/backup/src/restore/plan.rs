@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::one_index::Anchor;
 use super::readable;
-use crate::archive::catalog::{Catalog, Found, PRECISION, databases};
+use crate::archive::catalog::{Catalog, Found, PRECISION, databases, history_ids};
 use crate::archive::digest;
 use crate::archive::history::{History, State};
 use crate::archive::rebuild::Chain;
@@ -102,8 +102,8 @@ impl Plan {
         Owners::load(store)?.forget_replaced_restores(store, cluster, self.source)
     }
 
-    /// Records in the store that `cluster` has got all of its databases by this plan. Without the record a backup only
-    /// keeps more, so a failure, as with read-only keys, is returned as a warning.
+    /// Records in the store that `cluster` has got all of its databases by this plan. Only a backup to the same store
+    /// needs the record, so a failure, as with read-only keys, is returned as a warning.
     pub fn record_descent(&self, store: &dyn Store, cluster: ClusterId) -> Option<String> {
         let has_source = self.source.known().is_some() || !self.choices.is_empty();
         let descent = Descent {
@@ -126,7 +126,7 @@ impl Plan {
         let failure = digest.and_then(|digest| descent.record(store, &digest)).err()?;
         Some(format!(
             "the data is restored, but the store has no record of this restore. If this cluster is to back up to {}, create \
-             the empty file {} there, or later commands warn of missing data. The cause: {failure}",
+             the empty file {} there, or its backup may be refused. The cause: {failure}",
             store.name(),
             descent.path()
         ))
@@ -209,6 +209,9 @@ impl Plan {
             plan.is_one_moment = is_aligned;
             plan.losses.extend(warning);
         }
+        if let Some(cluster) = cluster.filter(|_| keeps("unrelated_state")) {
+            refuse_unrelated(store, &owners, cluster, &states)?;
+        }
         let writers: Vec<ClusterId> = states
             .iter()
             .filter_map(|(_, found)| found.map(|it| it.history.id.cluster))
@@ -260,6 +263,34 @@ impl Plan {
         }
         Ok(plan)
     }
+}
+
+/// Fails if an unrelated predecessor's state would stand in for one of the chosen cluster that retention may have deleted.
+/// Retention deletes a history only behind a later one of the same database.
+fn refuse_unrelated(
+    store: &dyn Store,
+    owners: &Owners,
+    chosen: ClusterId,
+    states: &[(&Catalog, Option<Found<'_>>)],
+) -> Result<()> {
+    let Some(past) = owners.unrelated_past(chosen) else {
+        return Ok(());
+    };
+    for (Catalog { database, .. }, found) in states {
+        if found.is_some_and(|found| past.contains(found.history.id.cluster))
+            && history_ids(store, database)?
+                .iter()
+                .any(|id| !past.contains(id.cluster))
+        {
+            return Err(Failure::new(format!(
+                "{} has no such backup of {database} from the cluster {chosen}; --keep may have deleted it. What to do: see \
+                 `dqlitepy backup --list`. The earlier backup is of the unrelated cluster {}, which --from-cluster can name",
+                store.name(),
+                past.cluster
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the time of the last state with content that can be restored and precedes `found`.

@@ -77,6 +77,17 @@ pub(super) fn note_owner(directory: &Path, job: &Job) -> Result<()> {
     file.keep_as(&path.to_string_lossy(), true)
 }
 
+/// Removes the note of a restore that was abandoned, which would make the cluster an heir.
+pub(super) fn forget_owner(directory: &Path) -> Result<()> {
+    let path = directory.join(NOTE);
+    match fs::remove_file(&path) {
+        Err(error) if error.kind() != ErrorKind::NotFound => {
+            Err(Failure::new(format!("cannot remove {}: {error}", path.display())))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Claims the store for a restored cluster that does not have it yet. A lone node waits for the outcome, because the
 /// backup may be the only lasting copy of its writes. If it is refused, it waits for `--take-over` until `patience` ends.
 pub fn claim(directory: &str, job: &Job, is_alone: bool, patience: Duration, waiting: Waiting<'_>) -> Result<()> {
@@ -91,7 +102,7 @@ pub fn claim(directory: &str, job: &Job, is_alone: bool, patience: Duration, wai
         let verdict = job.claim_store(survey.cluster)?;
         job.log_standing(&verdict);
         if verdict.may_write() {
-            write_heartbeat(store, verdict.succession.cluster, &survey.leader, None)?;
+            write_heartbeat(store, verdict.succession.cluster, &survey, None)?;
         }
         Ok(verdict.standing)
     };

@@ -1,6 +1,7 @@
 //! Drives writers, backups, retention, restarts, wrong clocks, a second cluster and a faulty store at random, and compares
 //! restores with what really happened. DQLITEPY_BACKUP_SEED sets the first seed, and DQLITEPY_BACKUP_SEEDS their number.
 
+mod copies;
 mod deployments;
 mod losses;
 mod peers;
@@ -25,6 +26,7 @@ use crate::format::names::{ClusterId, PAGE};
 use crate::moment::SIMULATED;
 use crate::ownership::claim::Standing;
 use crate::ownership::heartbeat::note_single_backup;
+use crate::ownership::twins;
 use crate::restore::freshness;
 use crate::restore::plan::{Choice, Plan};
 use crate::temporary::TemporaryFile;
@@ -158,10 +160,12 @@ impl Model {
     /// A single backup. It copies one database after the other, because the simulated clock belongs to this thread.
     fn back_up(&mut self, site: usize) -> Result<()> {
         let job = self.job(site);
-        while job.claim_store(self.id(site))?.standing == Standing::Waiting {
+        let survey = job.source.survey()?;
+        twins::note(&*job.target.store, &*job.source, &survey)?;
+        while job.claim_store(survey.cluster)?.standing == Standing::Waiting {
             self.run(2);
         }
-        let verdict = job.claim_store(self.id(site))?;
+        let verdict = job.claim_store(survey.cluster)?;
         if !verdict.may_write() {
             return Err(Failure::new("refused"));
         }
@@ -172,7 +176,7 @@ impl Model {
             .iter()
             .map(|name| single::copy(&job, &origin, name, &mut |_, _| true));
         let failure = copies.filter_map(|copied| copied.failure).last();
-        note_single_backup(&*job.target.store, origin.succession.cluster, &origin.survey.leader);
+        note_single_backup(&*job.target.store, origin.succession.cluster, &origin.survey);
         if self.sites[site].follower.is_some() {
             let stored = &self.world.state().stored[before..];
             self.stored_beside.extend(stored.iter().filter_map(|read| read.value));
@@ -225,8 +229,8 @@ impl Model {
         );
     }
 
-    fn stored_by_staging(&self) -> usize {
-        let id = self.id(STAGING);
+    fn stored_by(&self, site: usize) -> usize {
+        let id = self.id(site);
         self.world
             .state()
             .stored
@@ -235,22 +239,28 @@ impl Model {
             .count()
     }
 
-    /// Starts a copy of production with the same store, while production's backup runs or while it is silent.
+    /// Starts an unrelated cluster or a recovered copy of production with the same store, while production's backup runs or while it is silent.
     fn start_staging(&mut self) {
         self.heal();
-        let copy = self.world.state().clusters[&self.id(PRODUCTION)].clone();
+        let mut copy = self.world.state().clusters[&self.id(PRODUCTION)].clone();
+        let (is_heir, is_silent) = (self.below(3) > 0, self.below(2) == 0);
+        copy.recovered_from = is_heir.then_some((self.id(PRODUCTION), None)).into_iter().collect();
         self.found(STAGING, copy);
         self.write(STAGING, "a", true);
         self.write(STAGING, "only in staging", true);
         self.sites[PRODUCTION].follower = None;
-        self.staging = [Staging::Refused(0), Staging::Shared][self.below(2) as usize];
-        if self.staging != Staging::Shared {
+        self.staging = if is_heir && is_silent {
+            Staging::Shared
+        } else {
+            Staging::Refused(0)
+        };
+        if !is_silent {
             self.follow(PRODUCTION);
             self.run(1);
         }
         self.follow(STAGING);
         self.run(44);
-        let has_stored = self.stored_by_staging() > 0;
+        let has_stored = self.stored_by(STAGING) > 0;
         assert_eq!(
             has_stored,
             self.staging == Staging::Shared,
@@ -265,7 +275,7 @@ impl Model {
         self.heal();
         single::take_over(&self.job(PRODUCTION)).unwrap();
         self.run(14);
-        self.staging = Staging::Refused(self.stored_by_staging());
+        self.staging = Staging::Refused(self.stored_by(STAGING));
     }
 
     /// Replaces production by a recovered cluster, or by one that is rebuilt from the store.
@@ -288,18 +298,29 @@ impl Model {
             let restored = self.restore(None).unwrap();
             self.found(PRODUCTION, Cluster::default());
             let id = self.id(PRODUCTION);
-            // The service may be deployed before the restore. Its backup then takes the store, perhaps with a first table.
-            let (is_early, has_table) = match drill {
+            // The service may be deployed before the restore. Its backup is then refused, perhaps with a first table.
+            let (is_early, mut has_table) = match drill {
                 Some(plan) => (true, plan.record_descent(&self.world, id).is_none()),
                 None => [(false, false), (true, false), (true, true)][self.below(3) as usize],
             };
             if is_early {
-                self.unproven += 1;
                 NAMES
                     .into_iter()
                     .for_each(|name| self.write(PRODUCTION, name, has_table && name == "a"));
                 self.follow(PRODUCTION);
                 self.run(44);
+                assert_eq!(
+                    self.plan(None).cluster,
+                    source,
+                    "a cluster without the data has got the store"
+                );
+                if self.below(2) == 0 {
+                    self.unproven += 1;
+                    single::take_over(&self.job(PRODUCTION)).unwrap();
+                    self.run(24);
+                } else {
+                    has_table = false;
+                }
             }
             assert_eq!(
                 self.plan(None).warning.is_some(),
@@ -403,11 +424,12 @@ impl Model {
             },
             88..90 if self.staging != Staging::Shared => self.replace_production(),
             88..94 => self.back_up_completely(),
+            94 => self.change_address(PRODUCTION),
             _ => self.check_times(),
         }
         if let Staging::Refused(stored) = self.staging {
             assert_eq!(
-                self.stored_by_staging(),
+                self.stored_by(STAGING),
                 stored,
                 "another cluster has written to the store"
             );
@@ -428,6 +450,14 @@ impl Model {
                     .map_or(0, |moment| moment.steady),
             );
         }
+    }
+
+    /// Moves a lone node to one of three addresses. That must not look like a twin.
+    fn change_address(&mut self, site: usize) {
+        let step = 1 + self.below(2);
+        let mut state = self.world.state();
+        let cluster = state.clusters.get_mut(&self.id(site)).unwrap();
+        (cluster.port, cluster.term) = ((cluster.port + step) % 3, cluster.term + 2);
     }
 
     fn set_clock(&self, error: i64) {

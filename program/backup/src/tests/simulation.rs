@@ -34,6 +34,11 @@ pub(super) struct Database {
 #[derive(Clone, Default)]
 pub(super) struct Cluster {
     pub(super) is_down: bool,
+    /// It runs in a copy of that cluster's data directory, and reports that id.
+    pub(super) twin_of: Option<ClusterId>,
+    /// The last digit of its address, and its term, which rises with each new address.
+    pub(super) port: u64,
+    pub(super) term: u64,
     pub(super) index: u64,
     pub(super) fails_holds: bool,
     pub(super) holds: BTreeMap<u64, BTreeMap<String, Database>>,
@@ -242,6 +247,7 @@ impl Address {
 
 impl Source for Address {
     fn survey(&self) -> Result<Survey> {
+        let leader = self.leader()?;
         let mut state = self.world.state();
         let asked = state.pass(1);
         let cluster = state.running(self.id())?;
@@ -255,15 +261,17 @@ impl Source for Address {
         });
         Ok(Survey {
             asked,
-            cluster: self.id(),
-            leader: self.leader()?,
+            cluster: cluster.twin_of.unwrap_or(self.id()),
+            leader,
+            term: cluster.term,
             index: Some(cluster.index),
             databases: Some(databases.collect()),
         })
     }
 
     fn leader(&self) -> Result<String> {
-        Ok("leader:9001".to_owned())
+        let port = self.world.state().clusters.get(&self.id()).map_or(0, |it| it.port);
+        Ok(format!("leader:900{port}"))
     }
 
     fn members(&self) -> Result<Vec<String>> {
@@ -295,18 +303,18 @@ impl Source for Address {
         take: Take<'_>,
         _: Progress<'_>,
     ) -> Result<Reading> {
-        if pinned != self.id() {
-            return Err(Failure::new("another cluster answers"));
-        }
         let mut state = self.world.state();
         let asked = state.pass(1);
-        let cluster = state.running(pinned)?;
+        let cluster = state.running(self.id())?;
+        if pinned != cluster.twin_of.unwrap_or(self.id()) {
+            return Err(Failure::new("another cluster answers"));
+        }
         let databases = at.map_or(Some(&cluster.databases), |at| cluster.holds.get(&at));
         let databases = databases.ok_or_else(|| Failure::new("the hold is lost"))?;
         let (database, index) = (databases.get(name).copied(), at.unwrap_or(cluster.index));
         let answered = state.pass(1);
         let read = Stored {
-            cluster: pinned,
+            cluster: self.id(),
             database: name.to_owned(),
             value: database.map(|database| database.value),
             at: answered.steady,

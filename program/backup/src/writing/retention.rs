@@ -33,6 +33,10 @@ pub fn apply(target: &Target, cluster: ClusterId, database: &str) -> Result<usiz
     }
     // The owners are read after the histories, so that they include the writer of each.
     let owners = Owners::load(store)?;
+    // Nothing tells whose a history of twins is.
+    if owners.has_twins() {
+        return Ok(0);
+    }
     let succession = owners.succession(cluster);
     ids.retain(|id| succession.contains(id.cluster) || !keeps("foreign_retention"));
     let mut times: Vec<Time> = ids.iter().map(|id| id.began).collect();

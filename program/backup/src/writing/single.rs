@@ -21,7 +21,7 @@ use crate::format::paths::CATALOG;
 use crate::ownership::claim::Standing;
 use crate::ownership::heartbeat::note_single_backup;
 use crate::ownership::owners::{Event, Owners};
-use crate::ownership::roster;
+use crate::ownership::{roster, twins};
 use crate::progress::{NewProgress, Progress};
 use crate::store::{PARALLEL, in_parallel};
 use crate::variation::keeps;
@@ -41,7 +41,8 @@ pub struct Copied {
 
 /// Makes the cluster the store's only owner, whoever owns it now.
 pub fn take_over(job: &Job) -> Result<()> {
-    let cluster = job.source.survey()?.cluster.known().ok_or_else(|| {
+    let survey = job.source.survey()?;
+    let cluster = survey.cluster.known().ok_or_else(|| {
         Failure::new(
             "--take-over needs a cluster with an id, and the leader reports none. What to do: replace the members that run go-dqlite",
         )
@@ -51,6 +52,7 @@ pub fn take_over(job: &Job) -> Result<()> {
     let is_new = !owners.all().contains(&cluster);
     owners.forget_outdated_restores(store, cluster, digest::of_store)?;
     owners.record_recovery(store, &*job.source, cluster, digest::of_store)?;
+    twins::forget(store, &*job.source, &survey)?;
     owners.record(store, cluster, Event::Forced)?;
     let left = owners.without_heir(cluster);
     if is_new && let Some(warning) = roster::not_carried_over(store, &owners, cluster, &left, digest::of_store) {
@@ -72,6 +74,7 @@ fn claim(job: &Job) -> Result<Origin> {
         {
             return Err(no_databases());
         }
+        twins::note(store, &*job.source, &survey)?;
         let verdict = job.claim_store(survey.cluster)?;
         let message = verdict.message(store).unwrap_or_default();
         match verdict.standing {
@@ -174,7 +177,7 @@ pub fn run(job: &Job, progress: NewProgress<'_>, report: &mut dyn FnMut(&str, Co
         ));
     }
     let is_small = |name: &String| survey.lacks(name) || survey.find(name).is_some_and(|it| it.bytes <= SMALL_BYTES);
-    note_single_backup(&*job.target.store, origin.succession.cluster, &survey.leader);
+    note_single_backup(&*job.target.store, origin.succession.cluster, survey);
     let (mut has_stored, mut has_failed) = (false, false);
     let runs = names.chunk_by(|one, next| is_small(one) && is_small(next) && next != CATALOG && next != FILES);
     for batch in runs.flat_map(|run| run.chunks(8 * PARALLEL)) {
@@ -211,7 +214,7 @@ pub fn run(job: &Job, progress: NewProgress<'_>, report: &mut dyn FnMut(&str, Co
         }
     }
     // A continuous backup now looks for copies of databases that it has never seen.
-    note_single_backup(&*job.target.store, origin.succession.cluster, &survey.leader);
+    note_single_backup(&*job.target.store, origin.succession.cluster, survey);
     if !has_stored && !has_failed {
         return Err(no_databases());
     }

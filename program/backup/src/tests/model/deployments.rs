@@ -6,6 +6,7 @@ use crate::format::codec::Identities;
 use crate::format::names::ClusterId;
 use crate::restore::plan::Plan;
 use crate::tests::simulation::{Cluster, for_each_seed};
+use crate::writing::single;
 
 impl Model {
     /// Founds a cluster, which may be lost after any of its steps.
@@ -14,6 +15,7 @@ impl Model {
         self.found(PRODUCTION, Cluster::default());
         if self.below(2) == 0 {
             self.write(PRODUCTION, "a", true);
+            single::take_over(&self.job(PRODUCTION)).unwrap();
             self.back_up(PRODUCTION).unwrap();
         }
         let sources: Vec<_> = earlier.into_iter().filter_map(|id| self.newest_of(id)).collect();
@@ -30,7 +32,10 @@ impl Model {
         }
         // Retention takes several backups with changes.
         for _ in 0..[0, 0, 1, 4][self.below(4) as usize] {
-            self.back_up(PRODUCTION).unwrap();
+            if self.back_up(PRODUCTION).is_err() {
+                single::take_over(&self.job(PRODUCTION)).unwrap();
+                self.back_up(PRODUCTION).unwrap();
+            }
             self.world.state().pass(KEEP);
             self.set(PRODUCTION, "a", Some(value));
         }

@@ -8,6 +8,7 @@ use dqlitepy_backup::cluster::databases::Listed;
 use dqlitepy_backup::cluster::source::{Remote, Source, Survey};
 use dqlitepy_backup::continuous::settings;
 use dqlitepy_backup::ownership::owners::Owners;
+use dqlitepy_backup::ownership::twins;
 use dqlitepy_backup::restore::freshness::{Staleness, judge};
 use dqlitepy_backup::store::{self, Store};
 use dqlitepy_base::failure::Result;
@@ -34,6 +35,9 @@ pub(crate) fn check_store(cluster: &Cluster, store: &str) -> Result<Vec<Finding>
         let remedy = "restart the backups with the same --keep and --recipient. If one has lacked its --recipient, remove the \
                       histories that `dqlitepy backup --list --json` shows as not encrypted";
         faults.extend(settings::difference(&*store, survey.cluster)?.map(|text| (text, remedy)));
+        if twins::has_written(&*store, &source, &survey)? {
+            return Ok(Some(Staleness::Twins));
+        }
         let ahead = Owners::load(&*store)?.ahead_of_recovery(&*store, &source, survey.cluster, digest::of_store)?;
         let judged = await_backup(&*store, &source, survey, patience, &mut warnings);
         warnings.extend(ahead.map(|former| {
@@ -46,6 +50,7 @@ pub(crate) fn check_store(cluster: &Cluster, store: &str) -> Result<Vec<Finding>
         judged
     });
     faults.extend(explain(judged)?);
+    warnings.extend(store::location_warning(&*store));
     let mut findings = Vec::from_iter(faults.into_iter().map(|(problem, remedy)| Finding {
         is_fault: true,
         text: format!("the store {} {problem}", store.name()),
@@ -105,8 +110,10 @@ fn explain(judged: Result<Option<Staleness>>) -> Result<Option<(String, &'static
         ),
         Ok(Some(Staleness::Foreign(text))) => (
             text,
-            "see `dqlitepy backup --list`, and the log of this cluster's backup",
+            "see `dqlitepy backup --list`. Then restore this cluster from the store, give it another store, or run \
+             `dqlitepy backup CLUSTER STORE --take-over`",
         ),
+        Ok(Some(Staleness::Twins)) => (twins::PROBLEM.to_owned(), twins::REMEDY),
         Ok(Some(Staleness::Unclaimed(text))) => (
             text,
             "if that cluster is gone for good, start `dqlitepy backup --follow`, and give it 15 s to take the store over",

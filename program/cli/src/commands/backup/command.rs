@@ -3,6 +3,7 @@
 use dqlitepy_backup::cluster::source::Remote;
 use dqlitepy_backup::format::codec::{Identities, Recipients};
 use dqlitepy_backup::format::paths::{CATALOG, is_generated};
+use dqlitepy_backup::restore::first_start::create_store;
 use dqlitepy_backup::store;
 use dqlitepy_backup::writing::job::{Job, Target};
 use dqlitepy_backup::writing::single;
@@ -20,7 +21,11 @@ use super::{folder, inspect};
 
 pub(super) fn backup(options: &Backup) -> Result<i32> {
     let Some(store) = &options.store else {
-        let store = store::open(&options.first, false)?;
+        let store = store::open(&options.first, options.create)?;
+        if options.create {
+            create_store(&*store)?;
+            return report::line(&format!("{} is ready for a first deployment.", store.name())).map(|()| 0);
+        }
         let identities = Identities::read(options.identity.as_ref())?;
         if options.list {
             return inspect::list(&*store, &options.databases, &identities, options.json);

@@ -9,13 +9,13 @@ use dqlitepy_connect::Connect;
 
 #[derive(Args, Debug)]
 #[command(
-    override_usage = "dqlitepy backup [OPTIONS] <CLUSTER> <STORE>\n       dqlitepy backup [OPTIONS] --list|--verify <STORE>",
+    override_usage = "dqlitepy backup [OPTIONS] <CLUSTER> <STORE>\n       dqlitepy backup [OPTIONS] --list|--verify|--create <STORE>",
     group = ArgGroup::new("inspect")
-        .args(["list", "verify"])
+        .args(["list", "verify", "create"])
         .conflicts_with_all(["store", "follow", "full_every", "keep", "recipients", "metrics_file", "take_over", "timeout", "cert"])
 )]
 pub(crate) struct Backup {
-    /// Addresses of members, a node's data directory, or a cluster.yaml. With --list or --verify, the store instead
+    /// Addresses of members, a node's data directory, or a cluster.yaml. With --list, --verify or --create, the store instead
     #[arg(value_name = "CLUSTER")]
     pub(super) first: String,
     /// A folder, or a bucket such as s3://BUCKET/PREFIX
@@ -39,7 +39,7 @@ pub(crate) struct Backup {
     /// Write the backup's metrics to this file, in Prometheus' text format
     #[arg(long, value_name = "FILE")]
     pub(super) metrics_file: Option<String>,
-    /// Make this cluster the store's only owner, although another living cluster has written to it
+    /// Make this cluster the store's only owner, although it belongs to another cluster
     #[arg(long, conflicts_with = "follow")]
     pub(super) take_over: bool,
     /// Show the times that can be restored, and the gaps
@@ -48,6 +48,9 @@ pub(crate) struct Backup {
     /// Read all backups and compare their checksums
     #[arg(long)]
     pub(super) verify: bool,
+    /// Mark the store as new, so that a first deployment with --restore-from may start empty
+    #[arg(long, conflicts_with_all = ["databases", "identity", "json"])]
+    pub(super) create: bool,
     /// With --verify or --list, a file with the secret age key of an encrypted backup
     #[arg(long, value_name = "FILE", conflicts_with = "store")]
     pub(super) identity: Option<Secret>,

@@ -1,0 +1,198 @@
+"""A store passes only to its heir, and `--restore-from` neither starts empty nor drops writes unasked."""
+
+from __future__ import annotations
+
+import json
+import re
+import shutil
+import time
+from pathlib import Path
+
+import pytest
+from mock_store import MockStore
+from stores import KEYS, Folder, Follower, fails, listed, ok, query_backup, rfc3339, sql, write_and_wait
+from support import free_address, wait_until
+from support.harness import Cluster
+from support.program import Server, run, servers, status
+
+pytestmark = pytest.mark.usefixtures("isolated")
+
+READY = " serves /"
+ROWS = "SELECT group_concat(a) FROM t"
+
+
+def new_cluster(name: str, *options: str) -> Cluster:
+    Path(name).mkdir()
+    return servers(Path(name).resolve(), 1, *options)
+
+
+def add(cluster: Cluster, value: str) -> None:
+    sql(cluster, f"CREATE TABLE IF NOT EXISTS t(a); INSERT INTO t VALUES ('{value}')")
+
+
+def owner(folder: Folder) -> str:
+    return json.loads(ok("backup", "--list", "--json", folder.name))["owner"]
+
+
+def refused_start(name: str, *options: str) -> str:
+    """Returns the log of a first start that must fail."""
+    Path(name).mkdir()
+    with Cluster(Path(name).resolve(), 1, node=Server) as cluster:
+        cluster[1].serve(None, *options)
+        wait_until(lambda: not cluster[1].alive or READY in cluster[1].log(), 30, cluster[1].log)
+        assert READY not in cluster[1].log()
+        return cluster[1].log()
+
+
+def test_an_unrelated_cluster_gets_the_store_only_by_take_over(node: Cluster, folder: Folder) -> None:
+    add(node, "shop")
+    ok("backup", node.list, folder.name)
+    with new_cluster("blog") as blog:
+        add(blog, "blog")
+        before = set(folder.root.rglob("*"))
+        message = fails("backup", blog.list, folder.name)
+        assert "dqlitepy restore" in message and "--take-over" in message
+        assert set(folder.root.rglob("*")) == before
+        assert run("backup", node.list, folder.name).stderr == ""
+        assert query_backup(folder, ROWS) == ["shop"]
+        ok("backup", blog.list, folder.name, "--take-over")
+        assert query_backup(folder, ROWS) == ["blog"]
+        assert "is not backed up" in fails("backup", node.list, folder.name)
+
+
+def test_a_member_without_restore_from_continues_the_store_only_after_a_restore(node: Cluster, folder: Folder) -> None:
+    add(node, "old")
+    ok("backup", node.list, folder.name)
+    with new_cluster("forgetful", "--backup", folder.name) as new:
+        new[1].wait_for_log("is not backed up")
+        wait_until(lambda: "another cluster" in run("status", "--check", new.list).stderr, what="the check's fault")
+        assert owner(folder) == status(node)["cluster_id"]
+        ok("restore", new.list, folder.name, "--yes")
+        write_and_wait(new, folder, 1, "INSERT INTO t VALUES ('new')")
+    assert query_backup(folder, ROWS) == ["old,new"]
+
+
+def test_a_restored_cluster_is_an_heir_after_its_recovery_too(node: Cluster, folder: Folder) -> None:
+    add(node, "old")
+    ok("backup", node.list, folder.name)
+    with new_cluster("new", "--restore-from", folder.name) as new:
+        assert new[1].stop() == 0
+        ok("recover", new[1].dir, "--yes")
+        new[1].serve()
+        add(new, "new")
+        ok("backup", new.list, folder.name)
+    assert query_backup(folder, ROWS) == ["old,new"]
+
+
+def test_from_cluster_never_brings_an_unrelated_predecessor(node: Cluster, folder: Folder) -> None:
+    add(node, "first")
+    ok("backup", node.list, folder.name)
+    with new_cluster("second") as second:
+        add(second, "second")
+        ok("backup", second.list, folder.name, "--take-over")
+        chosen = owner(folder)
+    [history] = folder.root.glob(f"v2/app.db/*{chosen}*")
+    with new_cluster("third", "--restore-from", folder.name) as third:
+        wait_until(lambda: ok("backup", third.list, folder.name, "--keep=1s") and not history.exists(), 30, "the retention")
+    assert "may have deleted it" in fails("restore", folder.name, "--output", "a.db", "--from-cluster", chosen)
+    assert "may have deleted it" in refused_start("fourth", "--restore-from", folder.name, "--restore-from-cluster", chosen)
+    assert query_backup(folder, ROWS, "--from-cluster", status(node)["cluster_id"]) == ["first"]
+
+
+@pytest.mark.parametrize("is_continuous", [False, True])
+def test_a_copy_of_a_lone_directory_is_noticed(node: Cluster, folder: Folder, is_continuous: bool) -> None:
+    add(node, "shared")
+    ok("backup", node.list, folder.name)
+    assert node[1].stop() == 0
+    Path("copy").mkdir()
+    with Cluster(Path("copy").resolve(), 1, node=Server) as copy:
+        shutil.copytree(node[1].dir, copy[1].dir, dirs_exist_ok=True)
+        for cluster, name in (copy, "copy"), (node, "original"):
+            cluster[1].serve()
+            add(cluster, name)
+        if is_continuous:
+            with Follower(copy, folder):
+                write_and_wait(copy, folder, 1)
+        else:
+            ok("backup", copy.list, folder.name)
+        check = ("status", "--check", "--backup", folder.name)
+        assert "two nodes with one cluster id" in fails(*check, node.list)
+        assert "two nodes with one cluster id" in run("backup", node.list, folder.name).stderr
+        histories, began = set(folder.root.glob("v2/app.db/*")), time.time()
+        while time.time() < began + 4:
+            for cluster in node, copy:
+                ok("backup", cluster.list, folder.name, "--keep=1s")
+        assert histories < set(folder.root.glob("v2/app.db/*"))
+        assert "two nodes with one cluster id" in fails(*check, copy.list)
+        assert "--take-over" in fails("restore", folder.name, "--output", "a.db")
+    ok("backup", node.list, folder.name, "--take-over")
+    ok(*check, node.list)
+    assert query_backup(folder, ROWS) == ["shared,original"]
+
+
+def test_a_lone_node_that_moves_back_and_forth_keeps_its_store(node: Cluster, folder: Folder) -> None:
+    add(node, "row")
+    first = node[1].address
+    for address in free_address(), first:
+        ok("backup", node[1].address, folder.name, "--keep=1s")
+        assert node[1].stop() == 0
+        node[1].address = address
+        node[1].serve()
+        node[1].wait_for_log(READY)
+    oldest = listed(folder)["histories"][0]["id"]
+    backup = ("backup", first, folder.name, "--keep=1s")
+    wait_until(lambda: ok(*backup) and listed(folder)["histories"][0]["id"] != oldest, 30, "the retention")
+    ok("status", "--check", "--backup", folder.name, first)
+
+
+@pytest.mark.parametrize("kind", ["folder", "bucket"])
+def test_restore_from_needs_a_store_that_was_created(folder: Folder, monkeypatch: pytest.MonkeyPatch, kind: str) -> None:
+    store = folder.name if kind == "folder" else "s3://backups/typo"
+    with MockStore() as mock:
+        for name, value in {**KEYS, "AWS_ENDPOINT_URL": mock.url}.items():
+            monkeypatch.setenv(name, value)
+        both = ("--restore-from", store, "--backup", store)
+        [command] = re.findall(r"`dqlitepy (backup --create .*?)`", refused_start("new", *both))
+        assert not mock.objects and not list(folder.root.iterdir())
+        ok(*command.split())
+        with servers(Path("new").resolve(), 1, *both) as new:
+            add(new, "first")
+
+
+def test_no_member_gets_ready_from_a_store_that_was_not_created(folder: Folder, tmp_path: Path) -> None:
+    with Cluster(tmp_path, 3, node=Server) as cluster:
+        for member in cluster.nodes:
+            member.serve(None, "--restore-from", folder.name, "--backup", folder.name)
+        wait_until(lambda: any(not it.alive or READY in it.log() for it in cluster.nodes), 60, cluster[1].log)
+        assert run("--create", "--timeout", "2", cluster.list, "app.db", "CREATE TABLE t(a)").returncode != 0
+        assert not any(READY in it.log() for it in cluster.nodes) and not list(folder.root.iterdir())
+        ok("backup", "--create", folder.name)
+        [founder] = [it for it in cluster.nodes if not it.alive]
+        founder.serve(None, "--restore-from", folder.name, "--backup", folder.name)
+        for member in cluster.nodes:
+            member.wait_for_log(READY)
+
+
+def test_an_option_that_was_left_in_place_drops_no_writes(node: Cluster, folder: Folder) -> None:
+    add(node, "good")
+    ok("backup", node.list, folder.name)
+    rewind = ("--restore-from", folder.name, "--restore-time", rfc3339(time.time() + 0.001))
+    add(node, "accident")
+    ok("backup", node.list, folder.name)
+    options = (*rewind, "--backup", folder.name)
+    with new_cluster("rewound", *options) as rewound:
+        write_and_wait(rewound, folder, 1, "INSERT INTO t VALUES ('later')")
+        assert rewound[1].stop() == 0
+    [chosen] = re.findall(r"add (--restore-from-cluster \w+)", refused_start("again", *options))
+    assert query_backup(folder, ROWS) == ["good,later"]
+    with new_cluster("staging", *rewind) as staging:
+        assert sql(staging, ROWS) == "good"
+    options = (*options, *chosen.split())
+    with new_cluster("on_purpose", *options) as on_purpose:
+        write_and_wait(on_purpose, folder, 2, "INSERT INTO t VALUES ('latest')")
+        assert on_purpose[1].stop() == 0
+    [dismissal] = re.findall(r"would drop its writes.* create the empty file (\S+)", refused_start("once_more", *options))
+    assert query_backup(folder, ROWS) == ["good,latest"]
+    folder.write(dismissal, b"")
+    with new_cluster("dismissed", *options) as dismissed:
+        assert sql(dismissed, ROWS) == "good"
