@@ -52,6 +52,7 @@ class Host(Server):
     def running(self, *options: str, group: str = "") -> Iterator[None]:
         enter = ["sh", "-c", 'echo $$ > "$0/cgroup.procs" && exec "$@"', group] if group else []
         self.folder.mkdir(parents=True)
+        options += () if "--mount" in options else ("--no-mount",)
         run = [self.program, "run", "--databases", self.folder, "--address", self.address, *options]
         self.spawn_command(*enter, *run, "--", "sh", "-c", "echo STARTED; exec sleep 1d")
         try:

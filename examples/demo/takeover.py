@@ -20,7 +20,8 @@ def say(text: str) -> None:
 def start(address: str) -> subprocess.Popen[bytes]:
     folder = FOLDERS[address]
     folder.mkdir(parents=True)
-    options = ["--one-instance", "--files", "*", "--databases", str(folder), "--address", address, "--cluster", CLUSTER]
+    options = ["--one-instance", "--files", "*", "--no-mount", "--databases", str(folder)]
+    options += ["--address", address, "--cluster", CLUSTER]
     with folder.with_suffix(".out").open("w") as output, folder.with_suffix(".log").open("w") as log:
         program = [sys.executable, str(Path(__file__).with_name("album.py")), str(folder)]
         return subprocess.Popen([PROGRAM, "run", *options, "--", *program], stdout=output, stderr=log)
@@ -63,7 +64,7 @@ def follow(former: str, waiting: list[str], cause: Callable[[], object]) -> str:
 
 
 def main() -> None:
-    say("on each host: dqlitepy run --one-instance --files '*' --databases ... -- python album.py")
+    say("on each host: dqlitepy run --one-instance --files '*' --no-mount --databases ... -- python album.py")
     hosts = {address: start(address) for address in ADDRESSES}
     try:
         first = wait_for_start(ADDRESSES)

@@ -129,7 +129,7 @@ def test_init_checks_the_host_and_overwrites_nothing(node):
         assert done.returncode != 0 and words in done.stderr, done.stderr
     options = (address, "--backup=store", "--one-instance", "--files=*", "--no-mount", "--databases=app", "--", "true")
     plan = ok(*init, "--dry-run", *options)
-    assert 'backup-keep = "30d"' in plan and "Without the mount" in plan and not Path("etc").exists()
+    assert 'backup-keep = "30d"' in plan and "mount = false" in plan and not Path("etc").exists()
     assert "SECRET" not in ok(*init, *options)
     written = {path: path.read_bytes() for path in Path("etc").iterdir() if path.is_file()}
     assert [path.stat().st_mode & 0o777 for path, text in written.items() if b"SECRET" in text] == [0o600] * 2

@@ -43,7 +43,7 @@ def test_the_invitation_carries_the_variables_that_all_hosts_need():
 def test_an_invitation_needs_no_variables():
     ok("secret", "secret")
     first, second, secret = free_address(), free_address(), Path("secret").read_text()
-    settings = f'address = "{first}"\nbootstrap = "unanimous"\ncluster = ["{first}", "{second}"]\n'
+    settings = f'address = "{first}"\ncluster = ["{first}", "{second}"]\n'
     private("a.invitation", f'{settings}user = "dqlitepy"\nsecret = """\n{secret}"""\n')
     ok(*JOIN, "--address", second)
     ok("invite", "--config=b.toml")
@@ -274,3 +274,20 @@ def test_ordinary_spellings_of_a_time():
     ok(*INIT, "--dry-run", f"--address={free_address()}", *times, "--databases=app", "--", "true")
     for text in ("2020-01-31 12:00", "01/02/2020 12:00 UTC", "31.01.20 12:00 UTC", "5M ago", "1,5h ago", "today 1:00 +1:00"):
         fails(*restore, text, code=2)
+
+
+def test_init_does_without_the_mount_only_if_it_is_told_to():
+    options = (*INIT, "--address", free_address(), "--one-instance", "--files=*", "--databases=app")
+    ok(*options, "--no-mount", "--", "true")
+    assert all("mount = false\n" in Path(name).read_text() for name in ("a.toml", "a.invitation"))
+    assert "write " not in ok(*options, "--", "true")
+    Path("a.toml").write_text(Path("a.toml").read_text().replace("mount = false\n", ""))
+    assert "set `mount = true`" in fails(*options, "--", "true")
+
+
+@pytest.mark.needs("root", "fuse")
+def test_init_refuses_files_where_the_mount_fails():
+    words = [PROGRAM, *INIT, "--address", free_address(), "--one-instance", "--files=*", "--databases=app", "--", "true"]
+    without_device = ["unshare", "--mount", "sh", "-ec", 'mount --bind /dev/null /dev/fuse; exec "$@"', "sh"]
+    done = subprocess.run([*without_device, *words], capture_output=True, text=True, timeout=120, check=False)
+    assert done.returncode == 1 and "or say --no-mount" in done.stderr and not os.path.exists("a.toml")

@@ -66,6 +66,8 @@ class Host(Server):
         return folder
 
     def run_words(self, options, program):
+        if any(str(it).startswith("--files") for it in options) and not {"--mount", "--no-mount"} & set(options):
+            options = (*options, "--no-mount")
         where = ("--dir", self.dir, "--address", self.address, "--cluster", self.list, "--databases", self.folder)
         return (PROGRAM, "run", *where, *options, "--", *program)
 

@@ -8,7 +8,7 @@ import sys
 import tarfile
 import tempfile
 
-OPTIONS = ("--one-instance", "--lease", "5s", "--files", "*")
+OPTIONS = ("--one-instance", "--lease", "5s", "--files", "*", "--no-mount")
 # Each commit waits for the files, so the stored ones are appended to, renamed and deleted. Format 2 also stores
 # the changed blocks of a file, and zeros as their number.
 SCRIPT = """

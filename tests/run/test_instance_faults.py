@@ -156,13 +156,17 @@ def test_jobs_do_not_hang_with_run(host):
 
 
 @pytest.mark.needs("fuse", "strace")
-@pytest.mark.parametrize("has_tls", [False, True])
-def test_run_sends_no_request_to_its_own_mount(host, tmp_path, has_tls):
+@pytest.mark.parametrize("paths", ["plain", "secret", "links"])
+def test_run_sends_no_request_to_its_own_mount(host, tmp_path, paths):
     """A process that is killed during such a request never ends, and neither does its mount."""
-    host.http, host.app, secret = free_address(), free_address(), tmp_path / "secret"
+    host.http, host.app, secret, store = free_address(), free_address(), tmp_path / "secret", tmp_path / "store"
     run("secret", secret)
+    if paths == "links":
+        (host.folder / "out").symlink_to(tmp_path)
+        (host.folder / "secret").symlink_to(os.path.relpath(secret, host.folder))
+        secret, store = host.folder / "secret", host.folder / "out/store"
     options = (*ENDLESS, "--mount", "--files", "*", "--http", host.http, "--check", f"http://{host.app}/")
-    options += ("--backup", tmp_path / "store", *(("--tls-secret", secret) if has_tls else ()))
+    options += ("--backup", store, *(() if paths == "plain" else ("--tls-secret", secret)))
     program = (sys.executable, COUNTER, host.folder, host.app, switch(host, ""))
     tracing = ("strace", "-Dff", "--seccomp-bpf", "-s", "999", "-ttt", "-e", "%file", "-o", tmp_path / "calls")
     host.spawn_command(*tracing, PROGRAM, "run", "--address", host.address, "--databases", host.folder, *options, "--", *program)
@@ -177,6 +181,7 @@ def test_run_sends_no_request_to_its_own_mount(host, tmp_path, has_tls):
     calls = sorted(line for trace in traces for line in trace.read_text().splitlines())
     mounted = max(at for at, line in enumerate(calls) if re.search(r'mount\(.*"fuse', line))
     assert [line for line in calls[mounted + 1 :] if line.partition('"')[2].startswith(str(host.folder))] == []
+    assert list((tmp_path / "store").glob("v2/*"))
 
 
 @pytest.mark.long

@@ -28,6 +28,7 @@ def commands(host, *options):
     settings = {"dir": str(host.dir), "address": host.address, "cluster": host.list, "databases": str(host.folder)}
     # Nothing passes this check, as during a migration.
     settings |= {"one-instance": True, "files": ["*"], "check": f"tcp://{free_address()}", "program": words["PROGRAM"].split()}
+    settings |= {"mount": False}
     config = work / f"{host.label}.toml"
     config.touch(0o600)
     config.write_text("".join(f"{key} = {json.dumps(value)}\n" for key, value in settings.items()))

@@ -13,6 +13,7 @@ from datetime import datetime, timezone
 import pytest
 from support import PROGRAM, wait_until
 from support.harness import Cluster
+from support.mounts import mounts_below
 
 from .file_hosts import ANNOUNCED, PRELUDE, active, script, set_aside, start, stored, stored_paths, switch, tree, wait_for_tree
 from .hosts import Host, execute, need, plain_database, plain_rows
@@ -420,3 +421,17 @@ os.kill({host.worker.process.pid}, signal.SIGKILL)
         (name,) = rebuilt.rows("app.db")
         assert (rebuilt.folder / name).read_text() == name, options
         rebuilt.stop()
+
+
+def test_files_need_a_choice_about_the_mount(host, tmp_path):
+    config, started = tmp_path / "a.toml", ("--", "echo", "started")
+    options = ("--address", host.address, "--databases", host.folder, "--one-instance", "--files", "*")
+    done = execute(PROGRAM, "run", *options, *started, check=False)
+    assert (done.returncode, done.stdout) == (78, "") and "add --mount, or --no-mount" in done.stderr
+    assert execute(PROGRAM, "run", *options, "--mount", "--no-mount", *started, check=False).returncode == 2
+    config.touch(0o600)
+    for line, more in [("mount = false", ()), ('mount = "no"', ()), ("mount = true", ("--no-mount",))]:
+        config.write_text(line)
+        host.spawn_command(PROGRAM, "run", "--config", config, *options, *more, "--", *ANNOUNCED)
+        assert active(host).alive and not mounts_below(host.folder)
+        host.stop()

@@ -1,7 +1,6 @@
 """A restore of `run` gives all databases and files as they were at one moment."""
 
 import json
-import os
 import shutil
 import subprocess
 import time
@@ -12,8 +11,7 @@ from support import PROGRAM, wait_until
 
 from .file_hosts import ANNOUNCED, active, script, start, stored_paths, tree
 from .hosts import execute
-
-EARLIER = os.environ.get("DQLITEPY_EARLIER_PROGRAM")
+from .releases import EARLIER, with_program
 
 # After each commit the folder has one file, which bears the number in app.db or the next. other.db has that number or the last.
 COUNTING = """
@@ -98,7 +96,8 @@ def test_an_idle_database_in_a_backup_without_cycles_brings_no_old_deletion_back
 @pytest.mark.skipif(not EARLIER, reason="DQLITEPY_EARLIER_PROGRAM does not name the program of an earlier release")
 def test_the_store_and_the_cluster_of_an_earlier_release(hosts, tmp_path):
     host = hosts(1)[1]
-    host.spawn_command(EARLIER, *host.run_words(("--one-instance", "--files", "*", "--backup", tmp_path / "old"), ANNOUNCED)[1:])
+    words = host.run_words(("--one-instance", "--files", "*", "--backup", tmp_path / "old"), ANNOUNCED)
+    host.spawn_command(*with_program(EARLIER, words))
     work = "touch 7; for name in app other; do sqlite3 $name.db 'CREATE TABLE t AS SELECT 7 AS a'; done"
     execute(EARLIER, "run", "--attach", active(host).dir, "--", "sh", "-ec", work, cwd=host.folder)
     execute(PROGRAM, "backup", host.dir, tmp_path / "new")

@@ -27,8 +27,8 @@ from .file_hosts import (
 )
 from .file_pairs import both_ways, kill, start_pair
 from .hosts import execute
+from .releases import EARLIER, with_program
 
-EARLIER = os.environ.get("DQLITEPY_EARLIER_PROGRAM")
 LEASE = "6s"
 
 
@@ -261,9 +261,9 @@ def test_an_edit_that_was_never_stored_does_not_count_as_an_unsynced_write(host)
 
 @pytest.mark.skipif(not EARLIER, reason="DQLITEPY_EARLIER_PROGRAM does not name the program of an earlier release")
 def test_edits_of_a_stopped_host_outlast_an_upgrade_and_a_downgrade(host):
-    words = host.run_words(("--one-instance", "--files", "*"), ANNOUNCED)[1:]
+    words = host.run_words(("--one-instance", "--files", "*"), ANNOUNCED)
     for step, program in enumerate([EARLIER, PROGRAM, EARLIER, PROGRAM]):
         (host.folder / "settings").write_text(str(step))
-        host.spawn_command(program, *words)
+        host.spawn_command(*with_program(program, words))
         assert texts(active(host)) == {"settings": str(step)}
         host.stop()

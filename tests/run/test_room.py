@@ -236,8 +236,10 @@ def test_a_restore_tells_of_the_files_that_it_cannot_bring_back(hosts, tmp_path)
         script(host, "os.remove('a'); commit()")
         wait_for_room(host, [host], expires=False)
         execute(PROGRAM, "backup", host.dir, store, "--database", "dqlitepy-files")
-        rebuilt = active(start(hosts(1)[1], "--restore-from", store))
+        rebuilt = start(hosts(1)[1], "--restore-from", store)
+        assert rebuilt.wait_for_exit() == 78 and "the instance runs" not in rebuilt.log()
         assert 'the file "a" is missing' in rebuilt.log()
+        assert active(start(rebuilt, "--restore-from", store)).rows("app.db") == ["a"]
         done = execute(PROGRAM, "restore", rebuilt.dir, store, "--yes", "--json", cwd=tmp_path, check=False)
         assert done.returncode == 1 and 'the file "a" is missing' in json.loads(done.stdout)["losses"][-1]
 
@@ -269,3 +271,19 @@ def test_format_1_waits_for_room_to_migrate(host):
         (host.dir / "filler").unlink()
         wait_until(lambda: is_active(host), 90, host.log)
         assert stored(host, "SELECT format FROM state") == ["2"] and (host.folder / "kept").read_bytes() == kept
+
+
+def test_no_host_starts_the_program_until_a_restore_without_the_files_is_accepted(hosts, tmp_path):
+    host, store = hosts(1)[1], tmp_path / "store"
+    script(active(start(host)), "Path('a').write_text('needed'); commit('a')")
+    execute(PROGRAM, "backup", host.dir, store, "--database", "app.db")
+    host.kill()
+    nodes = [start(it, "--restore-from", store) for it in hosts(3).nodes]
+    wait_until(lambda: any(not it.alive or is_active(it) for it in nodes), 60, "the end of the restore")
+    assert not any("the instance runs" in it.log() for it in nodes)
+    (founder,) = (it for it in nodes if not it.alive)
+    assert founder.wait_for_exit() == 78 and "the backup lacks all files of --files" in founder.log()
+    for other in set(nodes) - {founder}:
+        other.wait_for_log("which restores the cluster")
+    start(founder, "--restore-from", store).ready()
+    assert active(*nodes).rows("app.db") == ["a"]

@@ -145,7 +145,7 @@ def test_no_process_survives_when_run_and_its_reaper_are_killed(host, case):
 
 
 def is_mounted(host):
-    return f" {host.folder} fuse" in Path("/proc/self/mounts").read_text()
+    return f"dqlitepy {host.folder} fuse" in Path("/proc/self/mounts").read_text()
 
 
 @pytest.mark.needs("fuse")
@@ -172,7 +172,7 @@ def test_the_mount_of_a_killed_run_goes_after_its_program(host):
         (host.cluster.work / "killed").touch()
         wait_until(lambda: host.log().count("not connected") > 10, 20, "refused writes")
     wait_until(lambda: not is_mounted(host), 10, "the end of the mount")
-    host.once()
+    execute(*host.run_words([], ["true"]))
     assert os.listdir(host.folder) == []
 
 
@@ -197,13 +197,26 @@ def test_nobody_works_beneath_a_lost_mount_until_the_next_run(user, fault):
         $as mkdir -m 2751 app
         $run sh -c 'mkdir app/d; echo kept > app/d/file; touch started; exec sleep 100' &
         await 'test -e started'; {fault}; wait
-        await '! grep -q "/mnt/app fuse" /proc/mounts'
-        for work in 'cat app/d/file' 'echo lost > app/d/file' 'touch app/new' 'rm -r app/d'; do
+        await '! grep -q "^dqlitepy /mnt/app fuse" /proc/mounts'
+        for work in 'cat app/d/file' 'echo lost > app/d/file' 'touch app/new' 'rm -r app/d' 'ls app' 'tar cf /dev/null app'; do
             $as sh -c "$work" || echo refused
         done
         $run cat app/d/file
         stat -c %a app; LC_ALL=C ls -A app; grep -c /mnt/app /proc/mounts || true"""
-    assert in_own_mounts(script) == [*["refused"] * 4, "kept", "2751", ".dqlitepy", "d", "0"]
+    assert in_own_mounts(script) == [*["refused"] * 6, "kept", "2751", ".dqlitepy", "d", "0"]
+
+
+@as_root
+@pytest.mark.needs("fuse", "rsync")
+def test_a_mirror_outlasts_a_killed_run_and_the_manual_uncovers_the_files():
+    script = f"""
+        ./dqlitepy run --mount --address {free_address()} --databases app -- sh -c 'echo kept > app/file; exec sleep 100' &
+        await 'test -s app/file'; rsync -a --exclude .dqlitepy app/ mirror; kill -9 $!; wait
+        await '! grep -q "^dqlitepy /mnt/app fuse" /proc/mounts'
+        rsync -a --delete app/ mirror || echo refused; cat mirror/file
+        ./dqlitepy status app 2>&1 | grep -c 'fusermount3 -uz'
+        fusermount3 -uz app; cat app/file"""
+    assert in_own_mounts(script) == ["refused", "kept", "1", "kept"]
 
 
 @as_root

@@ -28,10 +28,16 @@ def test_a_service_continues_and_its_invitation_admits_a_host(hosts, tmp_path, r
         replace(file, ADDRESS, first.address)
     on_first, on_second = ((PROGRAM, f"--config={tmp_path}/{name}.toml") for name in ("first", "second"))
 
+    # These files record no choice about the mount, so they need the upgrade step.
+    refused = execute(*on_first, "run", check=False)
+    assert refused.returncode == 78 and "`mount = false`" in refused.stderr
+    (tmp_path / "first.toml").write_text("mount = false\n" + (tmp_path / "first.toml").read_text())
     first.spawn_command(*on_first, "run")
     active(first)
     (tmp_path / "folder/cache").write_text("excepted")
-    execute(*on_second, "join", "--yes", "--no-systemd", invitation, "--address", second.address)
+    join = (*on_second, "join", "--yes", "--no-systemd", invitation, "--address", second.address)
+    assert "say --no-mount" in execute(*join, check=False).stderr and not (tmp_path / "second.toml").exists()
+    execute(*join, "--no-mount")
     second.spawn_command(*on_second, "run", "--service")
     execute(*on_first, "activate", second.ready().address)
     assert (active(second).folder / "log").read_text() == "start\n" * 3

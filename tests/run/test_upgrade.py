@@ -13,7 +13,7 @@ from support.slow_links import SlowLinks, why_no_slow_links
 from .file_hosts import active, stored, switch
 from .hosts import IDLE, Host, execute, plain_database, plain_rows
 from .recipes import wait_slowly
-from .releases import EARLIER
+from .releases import EARLIER, with_program
 
 pytestmark = pytest.mark.skipif(not EARLIER, reason="DQLITEPY_EARLIER_PROGRAM does not name the program of an earlier release")
 
@@ -159,7 +159,8 @@ def test_a_service_is_upgraded_under_load_without_an_error(hosts, tmp_path, way,
 
     def start(host, program):
         service = (sys.executable, "-S", Path(__file__).with_name("uploading_program.py"), host.folder, load)
-        host.spawn_command(program, *host.run_words((*way, "--one-instance", "--lease", "30s", "--files", "*"), service)[1:])
+        words = host.run_words((*way, "--one-instance", "--lease", "30s", "--files", "*"), service)
+        host.spawn_command(*with_program(program, words))
         return host
 
     def acknowledged():

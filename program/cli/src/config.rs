@@ -117,11 +117,11 @@ pub(crate) fn is_same_path(one: impl AsRef<Path>, other: impl AsRef<Path>) -> bo
     real_path(one) == real_path(other)
 }
 
-/// Returns the options that the file may set.
+/// Returns the options that the file may set. It writes `--no-mount` as `mount = false`.
 pub(crate) fn options() -> Vec<Arg> {
     let run = Run::augment_args(Command::new("run"));
     run.get_arguments()
-        .filter(|it| it.get_id() != "attach")
+        .filter(|it| it.get_id() != "attach" && it.get_id() != "no_mount")
         .cloned()
         .chain(sql_options())
         .collect()
@@ -219,6 +219,11 @@ impl Settings {
         self.get(key).is_some()
     }
 
+    /// Returns None if the file makes no choice between the mount and preloading.
+    pub(crate) fn mount(&self) -> Option<bool> {
+        self.0.get("mount")?.as_bool()
+    }
+
     pub(crate) fn set(&mut self, key: &str, value: impl Into<Value>) {
         self.0.insert(key.to_owned(), value.into());
     }
@@ -239,9 +244,10 @@ impl Settings {
     /// Returns the CLUSTER argument. It prefers the data directory, which knows the present members.
     pub(crate) fn cluster(&self) -> Option<String> {
         let listed = self.get("cluster").or_else(|| self.get("address"));
+        let pinned = self.get("cluster-id");
         match (self.directory(), listed) {
-            (Some(dir), Some(listed)) if matches!(list::stored(&dir), Ok(None)) => {
-                Some(list::identified(&listed, self.get("cluster-id").as_deref()))
+            (Some(dir), Some(listed)) if list::stored(&dir).map_or(pinned.is_some(), |it| it.is_none()) => {
+                Some(list::identified(&listed, pinned.as_deref()))
             }
             (dir, listed) => dir.or(listed),
         }

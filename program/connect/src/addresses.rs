@@ -20,7 +20,8 @@ pub fn prepare(cluster: &str, options: &Connect) -> Result<String> {
     }
     if std::fs::read_dir(cluster).is_err_and(|error| error.kind() == std::io::ErrorKind::NotConnected) {
         return Err(Failure::new(format!(
-            "a killed `run --mount` has left its mount at {cluster}. What to do: start it again, or run `fusermount3 -uz FOLDER`"
+            "a killed `run --mount` has left its mount at {cluster}. What to do: start it again, or repeat \
+             `fusermount3 -uz FOLDER` until the files appear"
         )));
     }
     let path = &*dqlitepy_folder::data_directory(Path::new(cluster));

@@ -23,6 +23,7 @@ use std::{env, fs};
 use dqlitepy_base::failure::{Failure, Result, file_failed, quoted};
 use dqlitepy_base::report;
 use dqlitepy_connect::{TlsSecret, TlsSecrets, tls_files};
+use dqlitepy_supervisor::NEEDS_CHOICE;
 
 use crate::config::{Place, Settings, is_same_path};
 use crate::variables::Variables;
@@ -47,20 +48,9 @@ pub(crate) fn init(Init { given, setup }: Init, config: &Place) -> Result<i32> {
     if settings.has("backup") && !settings.has("backup-keep") {
         settings.set("backup-keep", RETENTION);
     }
-    if setup.no_mount && settings.has("mount") {
-        return Err(Failure::new("--mount contradicts --no-mount"));
+    if settings.has("files") && settings.mount().is_none() {
+        settings.set("mount", choose_mount(&host, &settings, config)?);
     }
-    if settings.has("files") && !settings.has("mount") && !setup.no_mount {
-        // A repetition keeps the choice, and leaves the folder of a running service alone.
-        let earlier = config.read().ok().flatten().map(|it| Ok(it.has("mount")));
-        let folder = settings.get("databases").unwrap_or_default();
-        match earlier.unwrap_or_else(|| trial::mount(&host.user, &folder).map(|()| true)) {
-            Ok(true) => settings.set("mount", true),
-            Ok(false) => {}
-            Err(failure) => report::line(&format!("The folder cannot be mounted: {failure}."))?,
-        }
-    }
-    explain_preloading(&settings)?;
     // The service gets a copy, so it would take the original for a file of the program.
     if let Some(file) = given
         .secret
@@ -123,8 +113,14 @@ pub(crate) fn join(options: &Join, config: &Place) -> Result<i32> {
     environment::describe(&invitation.variables, &settings.get("address").unwrap_or_default())?;
     settings.move_to(&address);
     settings.0.extend(own.0);
-    if options.setup.no_mount {
-        settings.0.remove("mount");
+    if options.no_mount && settings.has("program") {
+        settings.set("mount", false);
+    }
+    if settings.has("files") && settings.mount().is_none() {
+        return Err(Failure::new(format!(
+            "{NEEDS_CHOICE}. What to do: add `mount = true` to the invitation, or say --no-mount if the program writes each \
+             file only once"
+        )));
     }
     checks::outside_folder(&settings, &options.invitation)?;
     let host = Host::new(config, &options.setup, &settings, Some(invitation.user))?;
@@ -132,7 +128,6 @@ pub(crate) fn join(options: &Join, config: &Place) -> Result<i32> {
         environment::compare(config, &invitation.variables)?;
     }
     host.complete(&mut settings)?;
-    explain_preloading(&settings)?;
     host.install(&settings, &invitation.secrets, Some(&invitation.variables))
 }
 
@@ -218,12 +213,22 @@ fn from_command_line(given: Settings) -> Result<Settings> {
     Ok(Settings::new(given.0, "the command line".as_ref())?.relative_to(&here))
 }
 
-fn explain_preloading(settings: &Settings) -> Result<()> {
-    if !settings.has("files") || settings.has("mount") {
-        return Ok(());
+/// Returns the value of `mount` for `--files` without an option. Only the operator may choose to do without the mount.
+fn choose_mount(host: &Host<'_>, settings: &Settings, config: &Place) -> Result<bool> {
+    // A repetition keeps the choice, and leaves the folder of a running service alone.
+    if let Ok(Some(earlier)) = config.read() {
+        return earlier.mount().ok_or_else(|| {
+            Failure::new(format!(
+                "{NEEDS_CHOICE}. What to do: set `mount = true` in {}, or `mount = false` if the program writes each file only once",
+                config.path.display()
+            ))
+        });
     }
-    report::line(
-        "Without the mount, a takeover can lose the changes to files since the last commit, and damage files that the program \
-         changes in place. Programs with a SQLite of their own are refused.",
-    )
+    let folder = settings.get("databases").unwrap_or_default();
+    trial::mount(&host.user, &folder).map(|()| true).map_err(|failure| {
+        Failure::new(format!(
+            "--files needs the mount, but {folder} cannot be mounted: {failure}; or say --no-mount if the program writes each \
+             file only once"
+        ))
+    })
 }

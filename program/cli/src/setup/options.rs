@@ -48,6 +48,9 @@ pub(crate) struct Join {
     /// Accept this host's environment file although the invitation has other variables
     #[arg(long)]
     pub(super) keep_variables: bool,
+    /// Preload a library instead of mounting the folder. That is safe only for files that are written once
+    #[arg(long)]
+    pub(super) no_mount: bool,
     #[command(flatten)]
     pub(super) given: Recorded<false>,
     #[command(flatten)]
@@ -69,9 +72,6 @@ pub(super) struct Setup {
     /// The service's user, created if it is missing [default: that of the invitation or the folder, or dqlitepy; without systemd, this user]
     #[arg(long, value_name = "NAME")]
     pub(super) user: Option<String>,
-    /// Preload a library instead of mounting the folder
-    #[arg(long)]
-    pub(super) no_mount: bool,
     /// Write no unit, and print the command to run
     #[arg(long)]
     pub(super) no_systemd: bool,
@@ -162,6 +162,9 @@ impl<const ALL: bool> FromArgMatches for Recorded<ALL> {
                 ArgAction::Append => settings.set(key, values),
                 _ => settings.set(key, values.concat()),
             }
+        }
+        if ALL && matches.get_flag("no_mount") && matches.contains_id("program") {
+            settings.set("mount", false);
         }
         Ok(Self { settings, secret })
     }

@@ -1,12 +1,11 @@
 //! Keeps processes from the files beneath a mount that has gone without a stop, until the next `run`.
 //!
-//! Root lays a *cover* beneath the mount: an empty, read-only file system. An ordinary user cannot, and *locks* the folder with mode
-//! 000 instead. That has to wait for the end of `run`, because it would lock `run` out too.
+//! Root lays a *cover* beneath the mount: a FUSE mount without a server, in which every call fails. An empty file system would let
+//! `rsync --delete` erase a mirror. An ordinary user cannot lay one, and *locks* the folder with mode 000 instead. That has to wait
+//! for the end of `run`, because it would lock `run` out too.
 
-use std::ffi::CString;
 use std::fs::{self, File, Metadata, Permissions};
 use std::io;
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
@@ -23,34 +22,11 @@ fn source(folder: &Metadata) -> String {
 }
 
 pub(crate) fn lay(folder: &Path) -> io::Result<()> {
-    lay_named(folder, source(&folder.metadata()?))
+    lay_named(folder, &source(&folder.metadata()?))
 }
 
-/// The cover has the folder's mode and owner, or systemd would try to correct them.
-#[expect(unsafe_code, reason = "rustix's feature for this call would lengthen the build")]
-fn lay_named(folder: &Path, source: String) -> io::Result<()> {
-    let found = folder.metadata()?;
-    let options = format!(
-        "mode={:o},uid={},gid={}",
-        found.mode() & 0o7777,
-        found.uid(),
-        found.gid()
-    );
-    let (source, options) = (CString::new(source)?, CString::new(options)?);
-    let path = CString::new(folder.as_os_str().as_bytes())?;
-    // SAFETY: all pointers are strings, as tmpfs expects of its options.
-    match unsafe {
-        libc::mount(
-            source.as_ptr(),
-            path.as_ptr(),
-            c"tmpfs".as_ptr(),
-            libc::MS_RDONLY,
-            options.as_ptr().cast(),
-        )
-    } {
-        0 => Ok(()),
-        _ => Err(io::Error::last_os_error()),
-    }
+fn lay_named(folder: &Path, source: &str) -> io::Result<()> {
+    table::mount(folder, source).map(drop)
 }
 
 /// Makes the files of a covered or locked folder accessible.
@@ -60,7 +36,7 @@ pub fn uncover(folder: &Path) -> io::Result<()> {
         // A container may have got the cover as its volume, and would now keep its data in its own image.
         if source(&cover.path.metadata()?) != cover.source {
             // The supervisor's next attempt has to fail too.
-            lay_named(&cover.path, cover.source)?;
+            lay_named(&cover.path, &cover.source)?;
             return Err(io::Error::other(format!(
                 "{} shows only the cover that a killed `run --mount` has left elsewhere. What to do: unmount it there and here",
                 folder.display()

@@ -23,11 +23,10 @@ use crate::host::Host;
 use crate::measured::{KEPT, Measured};
 use crate::replica::Cluster;
 use crate::requests::{Counts, Requests, THREADS};
-use crate::table::{NAME, Point, TABLE, sources};
+use crate::table::{self, DEVICE, NAME, Point, TABLE, sources};
 use crate::tree::Tree;
 use crate::warden::Warden;
 
-const DEVICE: &str = "/dev/fuse";
 const ADVICE: &str = "as an ordinary user, install fusermount3 (the package fuse3), own the folder, and leave out systemd's \
     NoNewPrivileges; where AppArmor confines fusermount3, allow the folder in /etc/apparmor.d/local/fusermount3; \
     in a container, add --cap-add SYS_ADMIN --security-opt apparmor=unconfined";
@@ -76,10 +75,14 @@ impl Mount {
             counts: Arc::clone(&counts),
             busy: AtomicUsize::new(0),
         };
-        // Without a cover, the folder gets locked instead.
-        let _ = cover::lay(&folder);
-        let session = Session::new(requests, &folder, &configuration())
-            .inspect_err(|_| drop(cover::uncover(&folder)))
+        let session = match cover::lay(&folder) {
+            Ok(()) => table::mount(&folder, NAME)
+                .and_then(|device| Session::from_fd(requests, device, SessionACL::All, configuration())),
+            // Without a cover, the folder gets locked instead.
+            Err(_) => Session::new(requests, &folder, &configuration()),
+        };
+        let session = session
+            .inspect_err(|_| drop(clear_dead_mount(&folder).and_then(|()| cover::uncover(&folder))))
             .map_err(|error| with_advice(&error))?;
         let _ = tree.context.kernel.set(session.notifier());
         let _ = tree.context.warden.device.set(session.as_fd().try_clone_to_owned()?);

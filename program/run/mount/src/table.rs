@@ -1,19 +1,51 @@
-//! Finds mounts in the kernel's table, and removes them. Asks no file system, because that may be dead or this process's own.
+//! Adds mounts to the kernel's table, finds them, and removes them. Asks no file system, because that may be dead or this process's own.
 
 use std::ffi::CString;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use rustix::fs::{Mode, OFlags};
+use rustix::process::{getgid, getuid};
 
 use crate::beneath::path_of;
 
 /// The source of this file system.
 pub(crate) const NAME: &str = "dqlitepy";
+pub(crate) const DEVICE: &str = "/dev/fuse";
 pub(crate) const TABLE: &str = "/proc/self/mounts";
+
+/// Mounts FUSE for all users, which needs root. Returns the device that serves the mount; after it is closed, every call fails.
+/// fuser cannot mount over a cover, because it opens the mount point first.
+#[expect(unsafe_code, reason = "rustix's feature for this call would lengthen the build")]
+pub(crate) fn mount(folder: &Path, source: &str) -> io::Result<OwnedFd> {
+    let device = OwnedFd::from(File::options().read(true).write(true).open(DEVICE)?);
+    let options = CString::new(format!(
+        "fd={},rootmode={:o},user_id={},group_id={},default_permissions,allow_other",
+        device.as_raw_fd(),
+        libc::S_IFDIR,
+        getuid().as_raw(),
+        getgid().as_raw()
+    ))?;
+    let (source, path) = (CString::new(source)?, CString::new(folder.as_os_str().as_bytes())?);
+    let flags = libc::MS_NOSUID | libc::MS_NODEV;
+    // SAFETY: all pointers are strings, as FUSE expects of its options.
+    match unsafe {
+        libc::mount(
+            source.as_ptr(),
+            path.as_ptr(),
+            c"fuse".as_ptr(),
+            flags,
+            options.as_ptr().cast(),
+        )
+    } {
+        0 => Ok(device),
+        _ => Err(io::Error::last_os_error()),
+    }
+}
 
 /// Returns the sources of the mounts at a path without symbolic links. The topmost is last.
 pub(crate) fn sources(folder: &Path) -> io::Result<Vec<String>> {

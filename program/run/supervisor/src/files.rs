@@ -17,6 +17,8 @@ use super::member::{Member, PATIENCE};
 use super::options::Run;
 use super::periodic::Periodic;
 
+pub const NEEDS_CHOICE: &str =
+    "--files needs --mount or --no-mount, because without the mount a takeover can damage files that change";
 /// The variables that may name a file with a secret of the node.
 const SECRETS: [&str; 10] = [
     "DQLITEPY_TLS_SECRET",
@@ -57,6 +59,12 @@ pub(super) fn select(options: &Run, rule: &Rule) -> Result<Selection> {
                 && dqlitepy::inspect_directory(&rule.directory).is_ok_and(|report| report["storage"] == "memory")
         }
     };
+    if is_wanted && !options.mount && !options.no_mount {
+        return Err(Failure::new(format!(
+            "{NEEDS_CHOICE}. What to do: add --mount, or --no-mount if the program writes each file only once. In a \
+             configuration file, set `mount = true` or `mount = false`"
+        )));
+    }
     if is_wanted && is_in_memory() {
         return Err(Failure::new(
             "--files needs file mode. What to do: add --storage file, on all hosts",

@@ -51,6 +51,7 @@ mod supervisor;
 mod tenant;
 mod tether;
 
+pub use files::NEEDS_CHOICE;
 pub use manage::FolderCommand;
 pub use options::{Launch, Run};
 pub use reaper::launch;

@@ -5,7 +5,7 @@ use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::IntoRawFd;
-use std::path::{Path, PathBuf, absolute};
+use std::path::{Component, Path, PathBuf, absolute};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -15,7 +15,7 @@ use dqlitepy_base::failure::{Failure, Result, file_failed};
 use dqlitepy_base::terminal::rename_in_log;
 use dqlitepy_cluster::leases::fence_of;
 use dqlitepy_files::{Files, Recorder};
-use dqlitepy_folder::{Barrier, Rule, Served};
+use dqlitepy_folder::{Barrier, Rule, Served, utf8};
 use dqlitepy_mount::{Host, Mount};
 use dqlitepy_serve::Server;
 
@@ -66,9 +66,9 @@ pub(super) fn prepare(options: &Run) -> std::result::Result<(), Exit> {
 
 /// Makes the rule's paths lead beneath the future mount. This process could not be killed while it waits for its own answer.
 pub(super) fn go_beneath(options: &mut Run, rule: &mut Rule) -> Result<()> {
-    let resolve = |path: &PathBuf| absolute(path).ok()?.ancestors().find_map(|it| it.canonicalize().ok());
-    let is_inside = |path: &PathBuf| resolve(path).is_some_and(|it| it.starts_with(&rule.root));
-    if let Some(path) = options.node.backup.local_paths().into_iter().find(is_inside) {
+    let backup = &mut options.node.backup;
+    backup.replace_local_paths(|path| detour(path, &rule.root)?.into_os_string().into_string().ok());
+    if let Some(path) = backup.local_paths().iter().find(|it| detour(it, &rule.root).is_some()) {
         return Err(Failure::new(format!(
             "--mount would hide {} from the backup. What to do: move it out of the folder",
             path.display()
@@ -84,13 +84,44 @@ pub(super) fn go_beneath(options: &mut Run, rule: &mut Rule) -> Result<()> {
         rule.directory = Path::new(&beneath).join(inner);
     }
     if let Some(secret) = &mut options.node.tls_secret
-        && let Ok(path) = Path::new(secret.expose()).canonicalize()
-        && let Ok(inner) = path.strip_prefix(&rule.root)
+        && let Some(path) = detour(secret.expose().as_ref(), &rule.root).filter(|it| it.exists())
     {
-        *secret = format!("{beneath}/{}", inner.display()).into();
+        let inside = path
+            .strip_prefix(&rule.root)
+            .map(|inner| Path::new(&beneath).join(inner));
+        *secret = utf8(inside.as_ref().unwrap_or(&path))?.to_owned().into();
     }
     rule.root = beneath.into();
     Ok(())
+}
+
+/// Returns None unless the way to `path` touches the folder. Otherwise returns a path to the same file that avoids the folder, or
+/// the file's real path in it. The links beyond the folder stay, because a secret may be rotated by replacing one.
+fn detour(path: &Path, folder: &Path) -> Option<PathBuf> {
+    /// The kernel's limit.
+    const MOST_LINKS: usize = 40;
+    let (mut reached, mut rest, mut found, mut links) = (PathBuf::new(), absolute(path).ok()?, None, 0);
+    loop {
+        let mut steps = rest.components();
+        let Some(step) = steps.next() else {
+            return if reached.starts_with(folder) {
+                Some(reached)
+            } else {
+                found
+            };
+        };
+        let (was_inside, mut ahead) = (reached.starts_with(folder), steps.as_path().to_owned());
+        match (step, fs::read_link(reached.join(step))) {
+            (Component::CurDir, _) => {}
+            (Component::ParentDir, _) => drop(reached.pop()),
+            (_, Ok(target)) if links < MOST_LINKS => (ahead, links) = (target.join(ahead), links + 1),
+            _ => reached.push(step),
+        }
+        if was_inside && !reached.starts_with(folder) {
+            found = Some(reached.join(&ahead).components().collect());
+        }
+        rest = ahead;
+    }
 }
 
 pub(super) struct Mounted {

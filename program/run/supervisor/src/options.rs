@@ -10,7 +10,6 @@ use dqlitepy_serve::ServerOptions;
 use super::check::Check;
 
 #[derive(Args, Debug)]
-#[command(mut_arg("bootstrap", |it| it.default_value("unanimous")))]
 #[command(mut_arg("address", |it| it.help(
     "Address at which other nodes and clients reach this node (\"10.0.0.1:9001\") [default: the one that the directory knows, or \
      one on loopback]"
@@ -37,12 +36,15 @@ pub struct Run {
     /// Keep matching files local: a name such as '*.bak', or a path in the folder such as cache/thumbnails. May be repeated
     #[arg(long, value_name = "GLOB")]
     pub(super) except: Vec<String>,
-    /// Also replicate matching ordinary files: '*' for all, or patterns as for --except. May be repeated
+    /// Also replicate matching ordinary files: '*' for all, or patterns as for --except. May be repeated; needs --mount or --no-mount
     #[arg(long, value_name = "GLOB", requires = "one_instance")]
     pub(super) files: Vec<String>,
     /// Mount the folder with FUSE instead of preloading a library. That also reaches Go, Rust, static and Alpine programs
     #[arg(long)]
     pub(super) mount: bool,
+    /// Preload a library, also with --files. That is safe only for files that are written once; a takeover can damage others
+    #[arg(long, conflicts_with = "mount")]
+    pub(super) no_mount: bool,
     /// The node's data directory, created if it is missing [default: FOLDER/.dqlitepy]
     #[arg(long, value_name = "DIR", env = "DQLITEPY_DIR")]
     pub(super) dir: Option<PathBuf>,
