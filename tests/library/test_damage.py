@@ -446,6 +446,9 @@ def test_doctor_finds_every_flipped_bit_of_the_term_and_the_vote(copy, address):
     whole = int.from_bytes(path.read_bytes(), "little")
     for bit in (*range(256), 128 + 40):
         path.write_bytes((whole ^ 1 << bit).to_bytes(32, "little"))
+        _, version, *vote = words(copy / "metadata2", 4)
+        if words(path, 4) == (1, version + 1, *vote):
+            continue  # no damage: exactly what the node writes when it repeats the newest vote
         assert any(it["severe"] and path.name in it["file"] + it["problem"] for it in inspect(copy)["problems"]), bit
     assert check_recovered(address, copy, path.name) == ROWS
     assert last_term(copy) < 1 << 40

@@ -300,10 +300,10 @@ impl LogStore {
             .begin(&start.manifest, end, &start.votes, &start.runs, start.random as u32);
         *self.vote.lock() = start.vote;
         if start.leaps {
-            self.set_term(start.vote.term)
-        } else {
-            Ok(())
+            self.set_term(start.vote.term)?;
         }
+        self.create_vote_files();
+        Ok(())
     }
 }
 

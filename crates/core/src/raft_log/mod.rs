@@ -115,6 +115,14 @@ impl LogStore {
         self.store_vote(&mut newest, term, candidate)
     }
 
+    /// Repeats the vote until both of its files exist. Later votes then need no free block, so a full disk cannot stop them.
+    /// A disk that is already full must not fail the start, so errors are left to the next vote.
+    fn create_vote_files(&self) {
+        let mut newest = self.vote.lock();
+        let Vote { term, voted_for, .. } = *newest;
+        while newest.version < 2 && self.store_vote(&mut newest, term, voted_for).is_ok() {}
+    }
+
     /// Overwrites the older of the two files. After a failure the next call writes the same file, so the other one stays valid.
     fn store_vote(&self, newest: &mut Vote, term: u64, voted_for: u64) -> io::Result<()> {
         let version = newest.version.saturating_add(1);
