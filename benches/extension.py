@@ -181,8 +181,12 @@ def files(folder: Path, row: Compare) -> None:
             everybody = [*others, *ours, *theirs]
             row(f"INSERTs of {WORKERS} workers", partial(ask, "insert", ours), partial(ask, "insert", theirs), everybody)
 
-    settings = {"cluster": ",".join(three), "bootstrap": "auto", "read_mode": "bounded:500"}
-    *first, last = [marker(folder / f"member{at}.db", address, **settings) for at, address in enumerate(three)]
+    settings = {"cluster": ",".join(three), "read_mode": "bounded:500"}
+    # This process starts its node only after the others answer, so that it does not lead.
+    *first, last = [
+        marker(folder / f"member{at}.db", address, bootstrap="never" if at else "force", **settings)
+        for at, address in enumerate(three)
+    ]
     with other_processes(*first) as others:
         db = open_filled(last)
         assert wait_for_voters(three) != three[-1], "this process has become the leader"

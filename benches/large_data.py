@@ -32,6 +32,7 @@ from support.metrics import metric_values
 
 TOP, LIBRARY = support.ROOT, support.LIBRARY
 MB = 1_000_000
+BOOTSTRAP_FORCE = 2
 PATIENCE = 1800
 MOST_LOG_MB = 20_000
 FOR_CALLS, FOR_START = 1, 3
@@ -67,6 +68,9 @@ class Node:
         for kind in FOR_CALLS, FOR_START:
             self._call("set_default_timeout", kind, PATIENCE * 1000)
         self._call("node_create_with_cluster", *place, ctypes.byref(self.node))
+        if members.startswith(f"{address},"):
+            # The first node is measured alone, before the others join.
+            self._call("node_set_bootstrap", self.node, BOOTSTRAP_FORCE)
 
     def _call(self, name: str, *arguments: object) -> None:
         if getattr(self.library, f"dqlitepy_{name}")(*arguments):

@@ -379,7 +379,7 @@ extern "C" {
 #define DQLITEPY_TRAILING_DYNAMIC 1
 
 /**
- * Bootstrap mode: the node creates a cluster if it has no member list or is the first node in that list. Since 0.2.0.
+ * Bootstrap mode: another name for DQLITEPY_BOOTSTRAP_UNANIMOUS. Since 0.2.0.
  */
 #define DQLITEPY_BOOTSTRAP_AUTO 0
 
@@ -389,7 +389,8 @@ extern "C" {
 #define DQLITEPY_BOOTSTRAP_NEVER 1
 
 /**
- * Bootstrap mode: the node creates a cluster regardless of its position in the member list. Since 0.2.0.
+ * Bootstrap mode: the node creates a cluster regardless of its position in the member list, and of listed nodes that do not
+ * answer. Since 0.2.0.
  */
 #define DQLITEPY_BOOTSTRAP_FORCE 2
 
@@ -725,8 +726,9 @@ typedef struct {
  * Opens a replicated database, and starts this host's node unless it runs already.
  *
  * The keys are those of markers. `dir` and `address` describe this host's node, and `cluster` lists the first members. With only
- * `cluster`, the process is a client. The defaults are a node that the host's processes share, the unanimous bootstrap, replay,
+ * `cluster`, the process is a client. The defaults are a node that the host's processes share, replay,
  * linearizable local reads, and file mode for a new directory. Addresses beyond loopback need a certificate, or `require_tls=no`.
+ * With neither, a node on loopback serves only its own user and root.
  * docs/reference/settings.md has all keys. The key `extensions` loads native code, so never pass an untrusted URI.
  *
  * The node outlives the session. It runs until dqlitepy_shutdown, or until the process exits. For monitoring, give the session to
@@ -2720,6 +2722,10 @@ char *dqlitepy_version_string(void);
  * too, unless the node is the only member of its cluster. To move any other node to a new address, use
  * dqlitepy_node_change_address.
  *
+ * Without a certificate this node serves everybody who reaches its port, as dqlitepy documents. To get the rule of dqlitepy_open,
+ * set the option `require_tls` to `auto`: the node then starts only on loopback, and serves only its own user and root. The value
+ * `maintenance` is for the program's commands (docs/operating/security.md).
+ *
  * @param id the node's raft id: not 0, and the same at every start
  * @param address NUL-terminated UTF-8 "host:port" at which other nodes and clients reach the node. With port 0 the kernel
  *   chooses a port, and the node saves that port in the data directory
@@ -2756,6 +2762,12 @@ int dqlitepy_node_create_with_cluster(dqlitepy_node_id id,
  * Starts the node. If the same node already runs in this process under another handle, both handles share it. If that
  * node's data directory was deleted or replaced, it is stopped instead, and this one starts with what the directory holds now.
  *
+ * An empty node with a member list needs the other hosts. If one of them accepts no connections and none knows a leader, the call
+ * returns DQLITEPY_OK as soon as this node listens, so that one thread can start all members in turn. The node then founds or joins
+ * its cluster in the background. Statements and dqlitepy_session_open wait for that, and so does a second call of this function.
+ * If the start fails meanwhile, they return its error until you stop the node. The start of a new cluster's last host also waits up
+ * to 5 s for the others to join.
+ *
  * A start that fails leaves the data directory as it was. After the following results, the node continues to start in the
  * background. Call this function again to keep waiting, or stop the node.
  *
@@ -2764,7 +2776,7 @@ int dqlitepy_node_create_with_cluster(dqlitepy_node_id id,
  * - DQLITEPY_INTERRUPTED: the call was interrupted.
  *
  * @param handle the node
- * @note Blocks until the node serves requests, 30 s at most (dqlitepy_node_set_start_timeout).
+ * @note Blocks until the node serves requests or waits for an absent host, 30 s at most (dqlitepy_node_set_start_timeout).
  * @return DQLITEPY_OK, DQLITEPY_INVALID (wrong address, directory or identity), DQLITEPY_NOTFOUND, DQLITEPY_MISUSE (the node is
  *   already running), DQLITEPY_NOLEADER, DQLITEPY_SHUTDOWN, DQLITEPY_TIMEOUT, DQLITEPY_INTERRUPTED or DQLITEPY_INTERNAL (the
  *   port or directory is in use, or files are damaged). If auto-recovery has set damaged files aside, the result is DQLITEPY_OK
@@ -2776,7 +2788,7 @@ int dqlitepy_node_start(dqlitepy_handle handle);
 /**
  * Transfers the node's leadership and its voter role to other members. In a single-node cluster this succeeds at once.
  * A shared node keeps its role while it has other handles. Without a leader, the call ends with DQLITEPY_NOLEADER: as soon as it
- * finds no majority of the voters, or else after 4 s.
+ * finds no majority of the voters, or else after 4 s. A node that has not joined its cluster yet joins without a vote.
  *
  * @param handle the node
  * @note Blocks for the node's timeout at most.
@@ -2820,6 +2832,9 @@ void dqlitepy_node_destroy(dqlitepy_handle handle);
  * The handle keeps a separate session for each database that it opens. A transaction therefore stays open when you open another
  * database. Since 0.4, the database stays the current one after dqlitepy_node_stop and dqlitepy_node_start on this handle, unless
  * its session had a transaction, settings or temporary objects.
+ *
+ * While the node waits for an absent host (dqlitepy_node_start), the call returns at once, and the first statement opens the
+ * database.
  *
  * @param handle a running node
  * @param db_name NUL-terminated UTF-8 name of 1 to 200 bytes. It must not contain '/', ':', '?' or a control character, and must
@@ -3299,16 +3314,15 @@ int dqlitepy_node_set_weight(dqlitepy_handle handle,
  * A node with data always keeps its cluster. An empty node asks the nodes in its member list
  * (dqlitepy_node_create_with_cluster). If one of them already belongs to a cluster, the empty node joins that cluster.
  *
- * For a cluster on several hosts, use DQLITEPY_BOOTSTRAP_UNANIMOUS at every start. This matters if the first node in the list
- * loses its data and no other node answers. In the default mode, that node would create a new cluster beside the existing one.
- * With DQLITEPY_BOOTSTRAP_UNANIMOUS, it waits for the other nodes. When you set up a new cluster in this mode, starting the
- * first node therefore blocks until all other listed nodes are starting too.
+ * By default, the first node of the list creates the cluster after all others have answered that they are empty. A node that has
+ * lost its data therefore creates no second cluster while the others are down. The variable DQLITEPY_BOOTSTRAP ("unanimous",
+ * "never" or "force") changes the default of the nodes that are created afterwards.
  *
  * Prefer dqlitepy_node_set_option with the key "bootstrap".
  *
  * @param handle a node that is not running
- * @param mode DQLITEPY_BOOTSTRAP_AUTO (default), DQLITEPY_BOOTSTRAP_UNANIMOUS, DQLITEPY_BOOTSTRAP_NEVER, or, on one node
- *   only, DQLITEPY_BOOTSTRAP_FORCE
+ * @param mode DQLITEPY_BOOTSTRAP_UNANIMOUS (default), DQLITEPY_BOOTSTRAP_NEVER, or, on one node and for one start,
+ *   DQLITEPY_BOOTSTRAP_FORCE
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running). With
  *   DQLITEPY_BOOTSTRAP_NEVER, a node fails to start if it has no data and no other nodes are listed
@@ -4490,6 +4504,7 @@ int dqlitepy_directory_addresses(const char *path,
  * The list has the addresses of dqlitepy_directory_addresses. If the directory has a cluster id, the entry
  * "member=NODE_ID@CLUSTER_ID" follows. With it a client accepts only that cluster, and one that a recovery has made of it. A leader
  * without a cluster id, such as go-dqlite, must have that node as a member, or a follower with that cluster id.
+ * For a lone node, the entry "lock=PATH" follows too. With it a client refuses a copy of the directory while the original is stopped.
  *
  * @param path NUL-terminated UTF-8 path of a data directory, or of a file in the format of its cluster.yaml
  * @param csv_out receives the list for dqlitepy_client_create or dqlitepy_session_open_addresses; NULL on failure. The caller

@@ -45,6 +45,16 @@ static void start(int i, void (*configure)(dqlitepy_handle node, int i))
 	CHECK_OK(dqlitepy_node_start(cluster.nodes[i]));
 }
 
+/* Like start, but the node founds a cluster without the others. They then join in the order of their starts. */
+static void found(int i, void (*configure)(dqlitepy_handle node, int i))
+{
+	cluster.nodes[i] = made(i);
+	if (configure)
+		configure(cluster.nodes[i], i);
+	CHECK_OK(dqlitepy_node_set_bootstrap(cluster.nodes[i], DQLITEPY_BOOTSTRAP_FORCE));
+	CHECK_OK(dqlitepy_node_start(cluster.nodes[i]));
+}
+
 /* So many members, none of which runs yet. */
 static void list_all(int size)
 {
@@ -366,10 +376,10 @@ static int heard_of_two_voters(void *data)
 	int roles[MOST];
 	CHECK(!ask_roles(roles) || (roles[0] == DQLITEPY_VOTER && roles[1] == DQLITEPY_VOTER));
 	(void)data;
-	return was_heard((void *)"3 the cluster has 2 voters");
+	return was_heard((void *)"2 the cluster has 2 voters");
 }
 
-static void two_voters_stay_and_are_warned_of(void)
+static void two_voters_stay_and_are_logged(void)
 {
 	struct mix want = { 2, 0, 0 };
 	CHECK_OK(dqlitepy_set_log_callback(listen_to, NULL));
@@ -545,7 +555,7 @@ static void snapshot_for_a_member(void)
 {
 	CHECK_OK(dqlitepy_set_log_callback(listen_to, NULL));
 	list_all(3);
-	start(0, often);
+	found(0, often);
 	start(1, often);
 	CHECK_OK(dqlitepy_node_open_db(cluster.nodes[0], "test.db"));
 	CHECK_EXEC(cluster.nodes[0], "CREATE TABLE t(a)");
@@ -805,9 +815,10 @@ static void bootstrap_modes(void)
 			cluster.nodes[i] = made(i);
 			found_last(cluster.nodes[i], i);
 		}
+		CHECK_OK(dqlitepy_node_start(cluster.nodes[0]));
 		CHECK_RC(dqlitepy_node_start(cluster.nodes[0]), DQLITEPY_NOLEADER);
 		CHECK_ERROR_HAS("not joined yet");
-		CHECK_RC(dqlitepy_node_start(cluster.nodes[1]), round == 0 ? DQLITEPY_NOLEADER : DQLITEPY_OK);
+		CHECK_OK(dqlitepy_node_start(cluster.nodes[1]));
 		for (int i = 2; i >= 0; i--)
 			WAIT_UNTIL(10, starts, &cluster.nodes[i]);
 		check_cluster();
@@ -826,6 +837,7 @@ static void one_that_waited_founds(void)
 	list_all(2);
 	dqlitepy_handle node = made(1);
 	CHECK_OK(dqlitepy_node_set_start_timeout(node, 3000));
+	CHECK_OK(dqlitepy_node_start(node));
 	CHECK_RC(dqlitepy_node_start(node), DQLITEPY_NOLEADER);
 	CHECK_OK(dqlitepy_node_stop(node));
 	CHECK_OK(dqlitepy_node_set_bootstrap(node, DQLITEPY_BOOTSTRAP_FORCE));
@@ -847,8 +859,7 @@ static void a_stray_node_ends_nobody(void)
 	struct mix want = { 2, 0, 0 };
 	list_all(2);
 	CHECK_OK(dqlitepy_set_log_callback(listen_to, NULL));
-	cluster.nodes[0] = made(0);
-	CHECK_OK(dqlitepy_node_start(cluster.nodes[0]));
+	found(0, NULL);
 	CHECK_OK(dqlitepy_node_open_db(cluster.nodes[0], "test.db"));
 	CHECK_EXEC(cluster.nodes[0], "CREATE TABLE t(a)");
 	CHECK_OK(dqlitepy_node_create(2, cluster.addresses[1], path_in_test_dir("node2"), &stray));
@@ -897,7 +908,7 @@ static int refuses_the_newer(void *data)
 	return strstr(last_error_text(), "this client has used the cluster") != NULL;
 }
 
-/* The first founds another cluster while the others are down, as it has lost its data, and a fourth joins it before they return. */
+/* The first is forced to found another cluster while the others are down, and a fourth joins it before they return. */
 static void two_clusters(void)
 {
 	char command[600];
@@ -910,7 +921,7 @@ static void two_clusters(void)
 		dqlitepy_node_destroy(cluster.nodes[i]);
 	snprintf(command, sizeof command, "rm -rf '%s'", path_in_test_dir("node1"));
 	CHECK(system(command) == 0);
-	start(0, quickly);
+	found(0, quickly);
 	cluster.addresses[3] = free_address();
 	cluster.size = 4;
 	start(3, quickly);
@@ -962,7 +973,10 @@ static void nine(void)
 {
 	struct mix all = { 3, 3, 3 };
 	int rows = 0;
-	start_all(9, NULL);
+	list_all(9);
+	found(0, NULL);
+	for (int i = 1; i < 9; i++)
+		start(i, NULL);
 	WAIT_UNTIL(40, is_mixed, &all);
 	for (int i = 6; i < 9; i++)
 		CHECK_OK(dqlitepy_node_open_db(cluster.nodes[i], "test.db"));
@@ -1040,7 +1054,7 @@ int main(int argc, char **argv)
 		{ "voters_and_standbys", voters_and_standbys, 60 },
 		{ "all_vote", all_vote, 60 },
 		{ "one_voter_of_two", one_voter_of_two, 60 },
-		{ "two_voters_stay_and_are_warned_of", two_voters_stay_and_are_warned_of, 60 },
+		{ "two_voters_stay_and_are_logged", two_voters_stay_and_are_logged, 60 },
 		{ "handover_to_a_standby", handover_to_a_standby, 60 },
 		{ "handover_of_the_leader_of_two", handover_of_the_leader_of_two, 60 },
 		{ "handover_of_the_follower_of_two", handover_of_the_follower_of_two, 60 },

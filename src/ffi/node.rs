@@ -16,6 +16,10 @@ use crate::node::Node;
 /// too, unless the node is the only member of its cluster. To move any other node to a new address, use
 /// dqlitepy_node_change_address.
 ///
+/// Without a certificate this node serves everybody who reaches its port, as dqlitepy documents. To get the rule of dqlitepy_open,
+/// set the option `require_tls` to `auto`: the node then starts only on loopback, and serves only its own user and root. The value
+/// `maintenance` is for the program's commands (docs/operating/security.md).
+///
 /// @param id the node's raft id: not 0, and the same at every start
 /// @param address NUL-terminated UTF-8 "host:port" at which other nodes and clients reach the node. With port 0 the kernel
 ///   chooses a port, and the node saves that port in the data directory
@@ -92,6 +96,12 @@ unsafe fn create(
 /// Starts the node. If the same node already runs in this process under another handle, both handles share it. If that
 /// node's data directory was deleted or replaced, it is stopped instead, and this one starts with what the directory holds now.
 ///
+/// An empty node with a member list needs the other hosts. If one of them accepts no connections and none knows a leader, the call
+/// returns DQLITEPY_OK as soon as this node listens, so that one thread can start all members in turn. The node then founds or joins
+/// its cluster in the background. Statements and dqlitepy_session_open wait for that, and so does a second call of this function.
+/// If the start fails meanwhile, they return its error until you stop the node. The start of a new cluster's last host also waits up
+/// to 5 s for the others to join.
+///
 /// A start that fails leaves the data directory as it was. After the following results, the node continues to start in the
 /// background. Call this function again to keep waiting, or stop the node.
 ///
@@ -100,7 +110,7 @@ unsafe fn create(
 /// - DQLITEPY_INTERRUPTED: the call was interrupted.
 ///
 /// @param handle the node
-/// @note Blocks until the node serves requests, 30 s at most (dqlitepy_node_set_start_timeout).
+/// @note Blocks until the node serves requests or waits for an absent host, 30 s at most (dqlitepy_node_set_start_timeout).
 /// @return DQLITEPY_OK, DQLITEPY_INVALID (wrong address, directory or identity), DQLITEPY_NOTFOUND, DQLITEPY_MISUSE (the node is
 ///   already running), DQLITEPY_NOLEADER, DQLITEPY_SHUTDOWN, DQLITEPY_TIMEOUT, DQLITEPY_INTERRUPTED or DQLITEPY_INTERNAL (the
 ///   port or directory is in use, or files are damaged). If auto-recovery has set damaged files aside, the result is DQLITEPY_OK
@@ -186,7 +196,7 @@ pub extern "C" fn dqlitepy_node_change_address(handle: dqlitepy_handle) -> c_int
 
 /// Transfers the node's leadership and its voter role to other members. In a single-node cluster this succeeds at once.
 /// A shared node keeps its role while it has other handles. Without a leader, the call ends with DQLITEPY_NOLEADER: as soon as it
-/// finds no majority of the voters, or else after 4 s.
+/// finds no majority of the voters, or else after 4 s. A node that has not joined its cluster yet joins without a vote.
 ///
 /// @param handle the node
 /// @note Blocks for the node's timeout at most.
@@ -257,6 +267,9 @@ pub extern "C" fn dqlitepy_node_interrupt(handle: dqlitepy_handle) -> c_int {
 /// The handle keeps a separate session for each database that it opens. A transaction therefore stays open when you open another
 /// database. Since 0.4, the database stays the current one after dqlitepy_node_stop and dqlitepy_node_start on this handle, unless
 /// its session had a transaction, settings or temporary objects.
+///
+/// While the node waits for an absent host (dqlitepy_node_start), the call returns at once, and the first statement opens the
+/// database.
 ///
 /// @param handle a running node
 /// @param db_name NUL-terminated UTF-8 name of 1 to 200 bytes. It must not contain '/', ':', '?' or a control character, and must

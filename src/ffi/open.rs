@@ -13,8 +13,9 @@ use crate::{handle, open};
 /// Opens a replicated database, and starts this host's node unless it runs already.
 ///
 /// The keys are those of markers. `dir` and `address` describe this host's node, and `cluster` lists the first members. With only
-/// `cluster`, the process is a client. The defaults are a node that the host's processes share, the unanimous bootstrap, replay,
+/// `cluster`, the process is a client. The defaults are a node that the host's processes share, replay,
 /// linearizable local reads, and file mode for a new directory. Addresses beyond loopback need a certificate, or `require_tls=no`.
+/// With neither, a node on loopback serves only its own user and root.
 /// docs/reference/settings.md has all keys. The key `extensions` loads native code, so never pass an untrusted URI.
 ///
 /// The node outlives the session. It runs until dqlitepy_shutdown, or until the process exits. For monitoring, give the session to

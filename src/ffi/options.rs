@@ -16,11 +16,12 @@ pub const DQLITEPY_TRAILING_STATIC: c_int = 0;
 /// snapshot. Since 0.2.0.
 pub const DQLITEPY_TRAILING_DYNAMIC: c_int = 1;
 
-/// Bootstrap mode: the node creates a cluster if it has no member list or is the first node in that list. Since 0.2.0.
+/// Bootstrap mode: another name for DQLITEPY_BOOTSTRAP_UNANIMOUS. Since 0.2.0.
 pub const DQLITEPY_BOOTSTRAP_AUTO: c_int = 0;
 /// Bootstrap mode: the node never creates a cluster, and waits until it is a member of an existing one. Since 0.2.0.
 pub const DQLITEPY_BOOTSTRAP_NEVER: c_int = 1;
-/// Bootstrap mode: the node creates a cluster regardless of its position in the member list. Since 0.2.0.
+/// Bootstrap mode: the node creates a cluster regardless of its position in the member list, and of listed nodes that do not
+/// answer. Since 0.2.0.
 pub const DQLITEPY_BOOTSTRAP_FORCE: c_int = 2;
 /// Bootstrap mode: the first node in the member list creates a cluster only after all other listed nodes have confirmed that they
 /// have no data. Since 0.2.0.
@@ -241,16 +242,15 @@ pub extern "C" fn dqlitepy_node_set_weight(handle: dqlitepy_handle, weight: c_ul
 /// A node with data always keeps its cluster. An empty node asks the nodes in its member list
 /// (dqlitepy_node_create_with_cluster). If one of them already belongs to a cluster, the empty node joins that cluster.
 ///
-/// For a cluster on several hosts, use DQLITEPY_BOOTSTRAP_UNANIMOUS at every start. This matters if the first node in the list
-/// loses its data and no other node answers. In the default mode, that node would create a new cluster beside the existing one.
-/// With DQLITEPY_BOOTSTRAP_UNANIMOUS, it waits for the other nodes. When you set up a new cluster in this mode, starting the
-/// first node therefore blocks until all other listed nodes are starting too.
+/// By default, the first node of the list creates the cluster after all others have answered that they are empty. A node that has
+/// lost its data therefore creates no second cluster while the others are down. The variable DQLITEPY_BOOTSTRAP ("unanimous",
+/// "never" or "force") changes the default of the nodes that are created afterwards.
 ///
 /// Prefer dqlitepy_node_set_option with the key "bootstrap".
 ///
 /// @param handle a node that is not running
-/// @param mode DQLITEPY_BOOTSTRAP_AUTO (default), DQLITEPY_BOOTSTRAP_UNANIMOUS, DQLITEPY_BOOTSTRAP_NEVER, or, on one node
-///   only, DQLITEPY_BOOTSTRAP_FORCE
+/// @param mode DQLITEPY_BOOTSTRAP_UNANIMOUS (default), DQLITEPY_BOOTSTRAP_NEVER, or, on one node and for one start,
+///   DQLITEPY_BOOTSTRAP_FORCE
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running). With
 ///   DQLITEPY_BOOTSTRAP_NEVER, a node fails to start if it has no data and no other nodes are listed
@@ -259,13 +259,12 @@ pub extern "C" fn dqlitepy_node_set_weight(handle: dqlitepy_handle, weight: c_ul
 pub extern "C" fn dqlitepy_node_set_bootstrap(handle: dqlitepy_handle, mode: c_int) -> c_int {
     configure(handle, |config| {
         config.options.bootstrap = match mode {
-            DQLITEPY_BOOTSTRAP_AUTO => Bootstrap::Auto,
             DQLITEPY_BOOTSTRAP_NEVER => Bootstrap::Never,
             DQLITEPY_BOOTSTRAP_FORCE => Bootstrap::Force,
-            DQLITEPY_BOOTSTRAP_UNANIMOUS => Bootstrap::Unanimous,
+            DQLITEPY_BOOTSTRAP_UNANIMOUS | DQLITEPY_BOOTSTRAP_AUTO => Bootstrap::Unanimous,
             other => {
                 return Err(Error::invalid(format!(
-                    "bootstrap mode {other} is none: 0 is auto, 1 never, 2 force, 3 unanimous"
+                    "bootstrap mode {other} is none: 1 is never, 2 force, 3 or 0 unanimous"
                 )));
             }
         };

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -38,6 +39,8 @@ pub(crate) struct Config {
     /// While this switch is on, clients in other processes cannot open databases. It is on while this process restores the
     /// databases from a backup. The switch is shared with the listener, so that it can be turned off while the node runs.
     pub(crate) hold: Arc<Hold>,
+    /// Whether a handover was requested since the start began. A join then asks for no vote.
+    pub(crate) has_handed_over: Arc<AtomicBool>,
     /// Whether the node may run in any process that has this setting.
     pub(crate) is_shared: bool,
     /// Whether the settings of the environment and the process have been added. A takeover does not read them again.
@@ -74,11 +77,15 @@ impl Config {
             dir: std::path::absolute(dir).map_err(|error| Error::invalid(format!("data_dir {dir:?}: {error}")))?,
             cluster,
             bind: None,
-            options: Options::default(),
+            options: Options {
+                bootstrap: Bootstrap::of_environment()?,
+                ..Options::default()
+            },
             tls: None,
             accepts_plain: None,
             goal: Goal::Serve,
             hold: Arc::default(),
+            has_handed_over: Arc::default(),
             is_shared: switch_of_environment("DQLITEPY_SHARED")?.unwrap_or(false),
             is_complete: false,
         })
@@ -245,13 +252,32 @@ impl Goal {
 /// Whether a node with an empty data directory may create a new cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Bootstrap {
-    /// The node may create a new cluster if it is the first in the configured address list, or if no other node is configured.
+    /// The first node of the list does, after all others have answered that they are empty. So does a node that lists no other.
     #[default]
-    Auto,
-    Never,
-    /// The node may create a new cluster regardless of its position in the configured address list.
-    Force,
-    /// Like `Auto`, but the node creates a cluster only after all other nodes in the configured address list have confirmed that
-    /// they have no data.
     Unanimous,
+    Never,
+    /// The node does, wherever it stands in the list, unless a listed node answers that it belongs to a cluster.
+    Force,
+}
+
+impl Bootstrap {
+    /// `name` is the key or the variable, for the error.
+    pub(crate) fn parse(word: &str, name: &str) -> Result<Self> {
+        match word {
+            "unanimous" | "auto" => Ok(Self::Unanimous),
+            "never" => Ok(Self::Never),
+            "force" => Ok(Self::Force),
+            _ => Err(Error::invalid(format!(
+                "{name} is {word:?}; it must be unanimous, never or force"
+            ))),
+        }
+    }
+
+    fn of_environment() -> Result<Self> {
+        const NAME: &str = "DQLITEPY_BOOTSTRAP";
+        match std::env::var_os(NAME).unwrap_or_default().to_string_lossy().trim() {
+            "" => Ok(Self::default()),
+            word => Self::parse(word, NAME),
+        }
+    }
 }

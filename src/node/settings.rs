@@ -81,9 +81,9 @@ pub(crate) static ALL: &[Setting] = &[
     // the node's id. Default: derived from `address`
     parsed("node_id", |it, to| to.number_if(|id| *id > 0, "a number above 0").map(|id| it.id = id))
         .value(|it| text(it.id)), // Reload: no
-    // `unanimous`, `auto`, `never` or `force`: when an empty node [founds a cluster](../operating/clusters.md#forming-one).
-    // Default: `unanimous`
-    parsed("bootstrap", |it, to| bootstrap(to).map(|mode| it.options.bootstrap = mode))
+    // `unanimous`, `never` or `force`: when an empty node [founds a cluster](../operating/clusters.md#forming-one). `auto` means
+    // `unanimous`. Default: `DQLITEPY_BOOTSTRAP`, or else `unanimous`
+    parsed("bootstrap", |it, to| Bootstrap::parse(to.text, to.key).map(|mode| it.options.bootstrap = mode))
         .value(|it| text(it.options.bootstrap as u8)),
     // where the node listens. Default: `address`
     parsed("bind", |it, to| Address::parse_listen(to.text, "bind address").map(|at| it.bind = Some(at)))
@@ -342,16 +342,6 @@ impl Value<'_> {
 
     fn refusal(self, expected: &str) -> Error {
         Error::invalid(format!("{} is {:?}; it must be {expected}", self.key, self.text))
-    }
-}
-
-fn bootstrap(value: Value) -> Result<Bootstrap> {
-    match value.text {
-        "unanimous" => Ok(Bootstrap::Unanimous),
-        "auto" => Ok(Bootstrap::Auto),
-        "never" => Ok(Bootstrap::Never),
-        "force" => Ok(Bootstrap::Force),
-        _ => Err(value.refusal("unanimous, auto, never or force")),
     }
 }
 

@@ -12,7 +12,7 @@ use crate::error::{Error, Result};
 use crate::net::key::Credential;
 use crate::net::{self, Address};
 use crate::node::settings::{self, Parser, Scope, Value};
-use crate::node::{Access, Bootstrap, Config};
+use crate::node::{Access, Config};
 use crate::pages::Fence;
 use crate::{engine, tls};
 
@@ -343,7 +343,6 @@ fn node(get: Get, beside: &dyn Fn(&str) -> PathBuf, members: &[Address]) -> Resu
         dir,
         members.to_vec(),
     )?);
-    config.options.bootstrap = Bootstrap::Unanimous;
     config.options.access = Access::Rule;
     for (setting, text) in given {
         match setting.parser {

@@ -47,8 +47,7 @@ def all_but_one(work, count, *options, variables=lambda node: {}):
             node.arguments = ("--voters", str(count), *options)
         earlier = cluster.nodes[:-1]
         for node in earlier:
-            node.serve(**variables(node))
-            node.wait_for_log(" serves ")
+            node.serve_in_turn(**variables(node))
         wait_until(lambda: all(voters(it) == len(earlier) and not (it.dir / "join").exists() for it in earlier), WAIT, "voters")
         sql(earlier, "CREATE TABLE t(a)")
         yield cluster
@@ -134,8 +133,7 @@ def test_a_member_with_a_full_disk_records_a_new_voter(tmp_path, count):
         full.dir.mkdir(exist_ok=True)
         subprocess.run(["mount", "-t", "tmpfs", "-o", "size=48m", "dqlitepy-test", full.dir], check=True)
         for node in earlier:
-            node.serve()
-            node.wait_for_log(" serves ")
+            node.serve_in_turn()
         sql(earlier, "CREATE TABLE t(a)")
         wait_until(lambda: voters(full) == len(earlier) and len(list(full.dir.glob("open-*"))) >= 3, WAIT, full.log)
         with pytest.raises(OSError, match="No space left"):
@@ -157,8 +155,7 @@ def test_a_member_with_a_full_disk_records_the_promotion_of_a_stand_by(tmp_path,
         full.dir.mkdir(exist_ok=True)
         subprocess.run(["mount", "-t", "tmpfs", "-o", "size=48m", "dqlitepy-test", full.dir], check=True)
         for number, node in enumerate(cluster.nodes, 1):
-            node.serve()
-            node.wait_for_log(" serves ")
+            node.serve_in_turn()
             wait_until(lambda number=number: number == 1 or voters(full) == min(number, 3), WAIT, full.log)
         sql(cluster.nodes, "CREATE TABLE t(a)")
         cluster.settle()

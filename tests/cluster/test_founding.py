@@ -3,16 +3,14 @@
 import pytest
 from support.program import addresses
 
-UNANIMOUS = ("--bootstrap", "unanimous")
-
 
 def test_a_first_member_without_its_volume_waits_for_names_that_do_not_resolve(site):
     first, second, third = hosts = site.add("a", "b", "c")
-    first.serve(hosts, *UNANIMOUS)
-    second.serve(hosts, *UNANIMOUS)
+    first.serve(hosts)
+    second.serve(hosts)
     first.wait_for("/readyz", 503, "waits for c:9001")
     assert not first.dir.exists()
-    third.serve(hosts, *UNANIMOUS)
+    third.serve(hosts)
     for host in hosts:
         host.wait_for("/readyz")
     first.wait_for_log("in a new cluster")
@@ -21,7 +19,7 @@ def test_a_first_member_without_its_volume_waits_for_names_that_do_not_resolve(s
     first.kill()
     first.wipe()
     site.resolve([first])
-    first.serve(hosts, *UNANIMOUS)
+    first.serve(hosts)
     first.wait_for_log("it waits for")
     assert site.client.run("--create", "--timeout", "1", first.address, "app.db", "CREATE TABLE lost(a)").returncode == 3
     assert first.get("/livez")[0] == 200
@@ -32,18 +30,13 @@ def test_a_first_member_without_its_volume_waits_for_names_that_do_not_resolve(s
     assert site.sql([first], "SELECT a FROM t") == "kept"
 
 
-def test_the_default_warns_when_it_founds_without_answers(site):
+def test_auto_waits_for_all_hosts_too(site):
     first, second = hosts = site.add("a", "b")
-    first.serve(hosts)
-    first.wait_for_log("founds a new cluster without an answer from b:9001")
+    first.serve(hosts, "--bootstrap", "auto")
+    first.wait_for("/readyz", 503, "DQLITEPY_BOOTSTRAP=force")
+    second.serve(hosts, DQLITEPY_BOOTSTRAP="auto")
     first.wait_for("/readyz")
-    first.kill()
-    first.wipe()
-    second.serve(hosts)
-    second.wait_for("/healthz", 503, "has not joined")
-    first.serve(hosts)
-    first.wait_for("/readyz")
-    assert "without an answer" not in first.log()
+    first.wait_for_log("in a new cluster")
 
 
 def test_never_and_force(site):

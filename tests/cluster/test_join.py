@@ -84,6 +84,7 @@ def test_the_list_may_hold_blanks_doubles_and_members_that_do_not_exist(cluster)
     nowhere, refusing = f"{three.net.host(99)}:{PORT}", f"{three.net.host(1)}:9999"
     for node in three.nodes:
         node.list = f" {three.net.address(1)} ,, {three.net.address(1)},{three.list}, {nowhere},{refusing}, "
+    three[1].found()
     three.start()
     expect_one_cluster(three)
 
@@ -95,6 +96,7 @@ def test_a_name_that_does_not_resolve(cluster):
     missing = f"no-such-host.invalid:{PORT}"
     for node in two.nodes:
         node.list = f"{two.list},{missing}"
+    two[1].found()
     two.start()
     expect_one_cluster(two)
     third = two.add_node(list=f"{missing},{two.list}")
@@ -116,24 +118,33 @@ def test_a_node_whose_cluster_is_not_there_waits_and_joins_when_it_comes(cluster
     assert reply.code == NOLEADER, str(reply)
     assert "not joined yet" in reply.error
     # It says so in its calls too, and goes on trying.
-    reply = second.worker.call("open_db")
+    reply = second.open_db().worker.call("exec", sql="CREATE TABLE t(a)")
     assert reply.code == NOLEADER, str(reply)
-    three[1].start(START)
+    three[1].found(START)
     wait_until(lambda: second.worker.call("start").code == OK, START, "it has joined")
     three[3].start(START)
     expect_one_cluster(three)
 
 
+def start_beside_paused_founder(three):
+    """No listed host is absent, so the first start of the second node waits."""
+    three[1].found().worker.pause()
+    three[2].list = three[1].address
+    waiting = three[2].begin()
+    wait_until(lambda: three.is_up(three[2]), 10, "the second node is up")
+    return waiting
+
+
 @pytest.mark.long
 def test_stop_ends_a_start_that_waits(cluster):
     three = cluster(3, options={"start_timeout": 3_600_000})
-    waiting = three[2].begin()
-    wait_until(lambda: three.is_up(three[2]), 10, "the second node is up")
+    waiting = start_beside_paused_founder(three)
     three[2].worker.ok("stop")
     reply = waiting.wait(10)
     assert reply.code in (SHUTDOWN, STOPPED), str(reply)
     # And nothing of it stands in the way of the next start.
-    replies = [three[1].begin(), three[3].begin(), three[2].worker.send("start")]
+    three[1].worker.resume()
+    replies = [three[3].begin(), three[2].worker.send("start")]
     for reply in replies:
         reply.ok(START)
     expect_one_cluster(three)
@@ -142,8 +153,7 @@ def test_stop_ends_a_start_that_waits(cluster):
 @pytest.mark.long
 def test_destroy_ends_a_start_that_waits(cluster):
     three = cluster(3, options={"start_timeout": 3_600_000})
-    waiting = three[2].begin()
-    wait_until(lambda: three.is_up(three[2]), 10, "the second node is up")
+    waiting = start_beside_paused_founder(three)
     three[2].worker.ok("destroy")
     reply = waiting.wait(10)
     assert reply.code in (SHUTDOWN, STOPPED, NOTFOUND), str(reply)
@@ -450,42 +460,36 @@ def move_lead(cluster, node):
 
 
 def test_the_first_of_the_list_wiped_while_the_others_are_down(cluster):
-    """Never two clusters in silence: what was founded anew stops serving when it meets the old one, and says why."""
+    """Never two clusters in silence: a cluster that was founded by force stops when it meets the old one, and says why."""
     three = cluster(3).start()
     expect_one_cluster(three)
     for node in three.nodes:
         node.kill()
     first = three[1]
     first.wipe()
-    reply = first.begin().wait(START)
-    if reply.code == OK:
-        first.worker.call("open_db")
+    first.found(START).open_db()
     for number in (2, 3):
         three[number].start(START)
     others = ",".join(three[number].address for number in (2, 3))
     three[2].open_db()
     expect_a_write(three[2])
     assert three[2].query("SELECT count(*) AS n FROM seen") == [{"n": 4}]
-    if reply.code == OK:
-        # It had founded a cluster of its own.
-        errors = []
+    errors = []
 
-        def stopped():
-            errors[:] = [first.worker.call("exec", sql="CREATE TABLE IF NOT EXISTS mine(a)")]
-            return errors[0].code != OK
+    def stopped():
+        errors[:] = [first.worker.call("exec", sql="CREATE TABLE IF NOT EXISTS mine(a)")]
+        return errors[0].code != OK
 
-        wait_until(stopped, 20, lambda: f"the new cluster goes on: {errors[0]}")
-        assert three[2].address in errors[0].error or three[3].address in errors[0].error, errors[0].error
-        # Nor does it serve again while the other one is there.
-        first.kill()
-        reply = first.begin().wait(START)
-        assert reply.code == MISUSE and "empty data directory" in reply.error, str(reply)
-        first.kill()
-        first.wipe()
-        first.start(START)
-        expect_one_cluster(three)
-    else:
-        assert reply.code == NOLEADER, str(reply)
+    wait_until(stopped, 20, lambda: f"the new cluster goes on: {errors[0]}")
+    assert three[2].address in errors[0].error or three[3].address in errors[0].error, errors[0].error
+    # Nor does it serve again while the other one is there.
+    first.kill()
+    reply = first.begin().wait(START)
+    assert reply.code == MISUSE and "empty data directory" in reply.error, str(reply)
+    first.kill()
+    first.wipe()
+    first.start(START)
+    expect_one_cluster(three)
     assert {id for id in three.members(others)} >= {2, 3}
 
 
@@ -503,7 +507,7 @@ def test_the_wiped_first_has_got_company_when_the_others_return(cluster, company
     for node in made.nodes:
         node.kill()
     first.wipe()
-    first.start(START)
+    first.found(START)
     if company == "old":
         new = [others.pop(0)]
         new[0].wipe()
@@ -911,7 +915,7 @@ def test_flow_of_the_readme(cluster):
 def test_flow_of_the_guide_with_a_list(cluster):
     one, worker, addresses = several(cluster, 3, csv=True)
     for number in (1, 2, 3):
-        worker.ok("start", name=f"n{number}")
+        worker.ok("start", name=f"n{number}", joined=False)
     worker.ok("client", addresses=addresses[2])
     assert ids(worker) == {1: VOTER, 2: VOTER, 3: VOTER}
 

@@ -80,7 +80,7 @@ def test_an_empty_first_node_founds_no_cluster_beside_members_that_refuse_it(sit
     member.serve([member], "--tls-secret=secret")
     member.wait_for("/readyz")
     first.serve(hosts, *wrong)
-    wait_until(lambda: "has other TLS settings" in first.log() or " serves " in first.log(), 30, first.log)
+    wait_until(lambda: "it waits for" in first.log() or " serves " in first.log(), 30, first.log)
     assert "in a new cluster" not in first.log()
     first.kill()
     first.serve(hosts, "--tls-secret=secret")

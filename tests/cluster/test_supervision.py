@@ -72,7 +72,7 @@ def test_recover_leaves_the_certificates_in_place(site):
         assert (kept.read_bytes(), kept.stat().st_mode) == (file.read_bytes(), file.stat().st_mode)
     assert not (emptied.dir / "info.yaml").exists()
     for host in hosts[:2]:
-        host.serve(hosts, "--bootstrap", "unanimous")
+        host.serve(hosts)
     for host in hosts[:2]:
         host.wait_for("/readyz")
 
@@ -206,5 +206,4 @@ def test_systemd_accepts_the_unit(tmp_path):
     unit.write_text((ROOT / "program/cli/dqlitepy.service").read_text().replace("/usr/local/bin/dqlitepy", str(PROGRAM)))
     done = subprocess.run(["systemd-analyze", "verify", "--man=no", unit], capture_output=True, text=True, timeout=60)
     assert done.returncode == 0 and unit.name not in done.stderr, done.stderr
-    assert "\nEnvironment=DQLITEPY_BOOTSTRAP=unanimous\n" in unit.read_text()
     assert "\nReadWritePaths=-/backups\n" in unit.read_text()

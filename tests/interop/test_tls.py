@@ -69,6 +69,6 @@ def test_no_second_cluster_begins_beside_members_with_other_tls_settings(request
     assert "cannot be asked with this node's TLS settings" in done.stderr
     command = [PROGRAM, "serve", tmp_path / "empty", "--address", first.address, "--cluster", ",".join(place.addresses)]
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
-        decision = next(line for line in process.stderr if "other TLS settings" in line or " serves " in line)
+        decision = next(line for line in process.stderr if "it waits for" in line or " serves " in line)
         process.kill()
-    assert "founds no cluster" in decision
+    assert "with the same list and TLS settings" in decision

@@ -314,7 +314,7 @@ def test_dqlitepy_loses_its_leader_and_no_row(start, tmp_path):
 
     for address in addresses:
         members[address] = start(sys.executable, "-Xutf8", "-uc", DQLITEPY, tmp_path / address, address, *addresses)
-        assert ask(members[address], "list") == ""
+    assert [ask(member, "list") for member in members.values()] == [""] * 3
     with libdqlitepy.Client(addresses) as client:
         wait_for_voters(client, 3)
         write()

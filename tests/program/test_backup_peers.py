@@ -230,7 +230,7 @@ def test_a_member_that_cannot_copy_is_replaced(tmp_path: Path) -> None:
         mock.override = refuse_faulty_steps
         for server, key, expected in (cluster[1], "faulty", "runs the backup"), (cluster[2], "sound", " serves "):
             variables = {**KEYS, "AWS_ENDPOINT_URL": mock.url, "AWS_ACCESS_KEY_ID": key}
-            server.serve(None, "--backup=s3://backups/db", program=None, **variables)
+            server.serve_in_turn("--backup=s3://backups/db", **variables)
             server.wait_for_log(expected)
         sql(cluster, "CREATE TABLE t(a)")
         wait_until(lambda: COPIES in cluster[2].log(), 90, "the other member's copy")

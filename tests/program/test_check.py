@@ -38,7 +38,9 @@ def passes_soon(target):
 
 
 def serve(server, *arguments, **variables):
-    server.serve(*arguments, **variables)
+    """The first member founds its cluster at once, so that the others can be added one by one."""
+    forced = {"DQLITEPY_BOOTSTRAP": "force"} if server.number == 1 and not (server.dir / "info.yaml").exists() else {}
+    server.serve(*arguments, **forced, **variables)
     server.wait_for_log(" serves ")
 
 

@@ -162,7 +162,7 @@ def test_a_copied_marker_is_refused_until_it_is_an_alias(path: Path) -> None:
 
 def test_a_marker_can_be_copied_to_other_hosts(path: Path) -> None:
     addresses = [free_address() for _ in range(3)]
-    succeed("marker", path, "--address", addresses[0], "--dir", "data", "--cluster", ",".join(addresses), "--bootstrap", "auto")
+    succeed("marker", path, "--address", addresses[0], "--dir", "data", "--cluster", ",".join(addresses), "--bootstrap", "force")
     with start("extension", path, *TABLE) as first:
         assert first.stdout
         assert first.stdout.readline() == "[]\n"
@@ -211,7 +211,7 @@ def test_convert_starts_the_node_and_can_be_undone(path: Path, mode: str) -> Non
 def test_convert_leaves_the_data_on_the_other_hosts_of_a_new_cluster(path: Path) -> None:
     rows("plain", path, *TABLE)
     first, *others = addresses = [free_address() for _ in range(3)]
-    options = ["--cluster", ",".join(addresses), "--bootstrap", "unanimous"]
+    options = ["--cluster", ",".join(addresses)]
     with ExitStack() as stack:
         for at, address in enumerate(others):
             command = [PROGRAM, "serve", f"data{at}", "--address", address, *options]

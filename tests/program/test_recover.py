@@ -84,7 +84,7 @@ def test_a_dry_run_accepts_an_emptied_host_that_waits_to_found(tmp_path: Path) -
         for member in cluster.nodes:
             member.kill()
         shutil.rmtree(emptied.dir)
-        emptied.serve(None, "--bootstrap", "unanimous")
+        emptied.serve()
         wait_until(lambda: listens(emptied.address), 30, emptied.log)
         before = {path: path.stat().st_mtime_ns for path in survivor.dir.rglob("*")}
         ok("recover", survivor.dir, "--dry-run")

@@ -42,7 +42,7 @@ def test_an_empty_first_node_founds_no_cluster_beside_stalled_members(three):
     for other in others:
         other.worker.pause()
     first.serve()
-    wait_for_decision(first)
+    first.wait_for_log("it waits for")
     for other in others:
         other.worker.resume()
     first.wait_for_log(" serves ")

@@ -121,8 +121,8 @@ def test_the_choice_covers_only_an_unchanged_file_of_a_late_host(hosts, late_fil
 def test_no_program_starts_before_the_last_host_has_shown_its_files(hosts):
     one, two, three = hosts(3).nodes
     plain_database(three.folder / "app.db", "three")
-    for host in (one, two):
-        host.start("--bootstrap", "auto")
+    one.start("--bootstrap", "force")
+    two.start()
     one.wait_for_log(f"waiting for `dqlitepy run` on {three.address}")
     assert " serves " not in one.log() + two.log()
     three.start()

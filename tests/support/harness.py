@@ -32,6 +32,7 @@ HERE = Path(__file__).resolve().parent
 
 OK, INVALID, NOTFOUND, MISUSE, NOLEADER, SHUTDOWN, STOPPED, INTERNAL = 0, 2, 3, 4, 5, 6, 7, 8
 TIMEOUT, UNKNOWN, RETRY, TRANSACTION_LOST, SQL = 100, 101, 102, 103, 1000
+FORCE = 2  # DQLITEPY_BOOTSTRAP_FORCE
 
 # What a call in a storm may take beyond its own deadline, on a machine that is busy with other things.
 SLACK = 20.0
@@ -231,7 +232,17 @@ class Node:
         return self.spawn().send("start")
 
     def start(self, seconds=60.0):
+        """Waits until it has joined. The first node of a new cluster is forced to found it, because no other one runs yet."""
+        is_first = all(node.worker is None for node in self.cluster.nodes) and (self.list or "").startswith(f"{self.address},")
+        if is_first and "bootstrap" not in self.options and not (self.dir / "info.yaml").exists():
+            return self.found(seconds)
         self.begin().ok(seconds)
+        return self
+
+    def found(self, seconds=60.0):
+        """Founds a cluster without the listed nodes that do not answer. Later processes have the default again."""
+        self.spawn().ok("set_option", option="bootstrap", value=FORCE)
+        self.worker.send("start").ok(seconds)
         return self
 
     def open_db(self, db="test.db"):

@@ -62,6 +62,12 @@ class Server(Node):
         where = (self.dir, "--address", self.address, "--cluster", listed)
         self.spawn_command(program or PROGRAM, "serve", *where, *self.arguments, *options, **variables)
 
+    def serve_in_turn(self, *options: str, **variables: str) -> None:
+        """Starts a member of a new cluster before the later ones, and waits until it serves. The first is forced to found it."""
+        forced = ("--bootstrap", "force") if self is self.cluster.nodes[0] else ()
+        self.serve(None, *forced, *options, **variables)
+        self.wait_for_log(" serves ")
+
     def wait_for_log(self, text: str) -> None:
         """Fails at once if the process ends before its log has the text."""
         wait_until(lambda: not self.alive or text in self.log(), 30, lambda: f"{text!r} in the log of {self.label}: {self.log()}")

@@ -39,6 +39,7 @@ node_create = declare("node_create", c_ulonglong, c_char_p, c_char_p, POINTER(HA
 node_create_with_cluster = declare(
     "node_create_with_cluster", c_ulonglong, c_char_p, c_char_p, c_char_p, POINTER(HANDLE)
 )
+node_state = declare("node_state", HANDLE, POINTER(c_void_p))
 node_start = declare("node_start", HANDLE)
 node_recover = declare("node_recover", HANDLE)
 node_change_address = declare("node_change_address", HANDLE)
@@ -174,10 +175,18 @@ class Process:
             self.config = {"id": id, "address": address, "dir": dir, "cluster": cluster}
             self.marker = {"cluster": cluster}
 
-    def start(self, name="node"):
+    def start(self, name="node", joined=True):
+        """With `joined`, it also waits for absent hosts."""
         check(node_start(self.nodes[name]))
+        if joined and self.state(name)["state"] in ("starting", "joining", "failed"):
+            check(node_start(self.nodes[name]))
         if name == "node":
             self.running.set()
+
+    def state(self, name="node"):
+        text = c_void_p()
+        check(node_state(self.nodes[name], byref(text)))
+        return json.loads(take_text(text.value))
 
     def set_option(self, option, value, name="node"):
         check(OPTIONS[option](self.nodes[name], value))
@@ -187,7 +196,7 @@ class Process:
 
     def sqlite_start(self):
         """Lets the extension start the node. The node's handle attaches to it."""
-        self.marker.update(address=self.config["address"], dir=self.config["dir"], bootstrap="auto")
+        self.marker.update(address=self.config["address"], dir=self.config["dir"])
         self.sqlite_query("PRAGMA schema_version")
         self.start()
 

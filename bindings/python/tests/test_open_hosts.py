@@ -419,13 +419,13 @@ def test_the_winners_warning_agrees_with_the_refusal(make_hosts):
     assert "dqlitepy add" not in warning
 
 
-def test_lone_nodes_of_the_automatic_bootstrap_only_warn(make_hosts):
+def test_only_one_lone_node_continues_under_auto_too(make_hosts):
     hosts = make_hosts(2)
     run_alone(hosts, [True, True])
-    for host in hosts:
-        host.start(hosts, bootstrap="auto")
-    hosts[1].wait_for_log("is alone in its cluster")
-    assert [host.rows() for host in hosts] == [[0], [1]]
+    hosts[0].start(hosts, bootstrap="auto")
+    start_unless_refused(hosts[1], hosts, bootstrap="auto")
+    wait_until(lambda: is_refused(hosts[1]), 20, "the refusal")
+    assert hosts[0].rows() == [0]
 
 
 def test_a_waiting_founder_does_not_prevent_a_recovery(make_hosts):
@@ -465,7 +465,7 @@ def test_a_recovered_survivor_yields_to_no_lone_node(make_hosts):
 )
 def test_one_of_two_hosts_continues_when_the_other_leaves(make_hosts, workers, how):
     hosts = make_hosts(2)
-    keys = {"shared": workers != "unshared", "bootstrap": "auto"}
+    keys = {"shared": workers != "unshared"}
     form(hosts, **keys)
     # The leader leaves, then a follower, and then the leader again, just after the other's return.
     for value, (leaving, staying) in enumerate([hosts, hosts, hosts[::-1]]):

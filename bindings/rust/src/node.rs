@@ -128,9 +128,21 @@ impl Node {
 
     /// Starts the node and waits until it serves. After a timeout, an interrupt or without a leader the start continues in
     /// the background: call this again to wait for it.
+    ///
+    /// While a listed host is absent, an empty node returns as soon as it listens, so that one thread can start all members in turn.
+    /// [`open`](Self::open) then waits for the cluster.
     pub fn launch(&self) -> Result<()> {
         // SAFETY: the function takes any number.
         check(unsafe { ffi::dqlitepy_node_start(self.handle) })
+    }
+
+    /// Like [`launch`](Self::launch), but also waits for absent hosts, until the node belongs to a cluster. Since 0.10.0.
+    pub fn launch_and_join(&self) -> Result<()> {
+        self.launch()?;
+        match self.status()?.state {
+            NodeState::Starting | NodeState::Joining | NodeState::Failed => self.launch(),
+            _ => Ok(()),
+        }
     }
 
     /// Starts the node as the only member of its cluster, after a majority of the voters is lost for good. Writes that only

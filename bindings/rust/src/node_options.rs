@@ -14,13 +14,13 @@ use crate::tls::Tls;
 #[non_exhaustive]
 #[repr(i32)]
 pub enum Bootstrap {
-    /// If it has no list of members, or is the first of its list and finds no cluster. This is the default.
+    /// The same as `Unanimous`.
     Auto = ffi::BOOTSTRAP_AUTO,
-    /// If it is the first of its list, and all others have said that they are empty. Use this on several hosts.
+    /// If it has no list of members, or is the first of its list and all others have said that they are empty. This is the default.
     Unanimous = ffi::BOOTSTRAP_UNANIMOUS,
     /// Never: it waits until it is a member of an existing cluster.
     Never = ffi::BOOTSTRAP_NEVER,
-    /// Wherever it stands in its list. Use this on one node only.
+    /// Wherever it stands in its list, and without the hosts that do not answer. Use this on one node, for one start.
     Force = ffi::BOOTSTRAP_FORCE,
 }
 

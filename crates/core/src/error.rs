@@ -75,6 +75,8 @@ pub enum Detail {
     None,
     /// A node accepts connections but does not answer.
     Stalled,
+    /// An empty node listens, and founds its cluster when all listed hosts have answered.
+    AwaitsHosts,
     /// A start waits for something that may not happen without an operator, such as a corrected list.
     NeedsOperator,
     /// The leader has answered that it could not finish the statement.

@@ -37,9 +37,9 @@ pub struct ServerOptions {
     /// Use mutual TLS with the file of `dqlitepy secret`; the same for each member
     #[arg(long, value_name = "FILE", env = SECRET_VARIABLE)]
     pub tls_secret: Option<Secret>,
-    /// When a node with an empty directory creates a cluster; use "unanimous" on several hosts
-    #[arg(long, value_name = "MODE", env = "DQLITEPY_BOOTSTRAP", default_value = "auto")]
-    pub bootstrap: BootstrapMode,
+    /// When a node with an empty directory creates a cluster [default: unanimous]
+    #[arg(long, value_name = "MODE", env = "DQLITEPY_BOOTSTRAP")]
+    pub bootstrap: Option<BootstrapMode>,
     /// Join only the cluster with this id, and refuse data of any other one
     #[arg(long, value_name = "ID", env = "DQLITEPY_CLUSTER_ID")]
     pub cluster_id: Option<String>,
@@ -94,10 +94,10 @@ pub struct ServerOptions {
     pub service: bool,
     #[command(flatten)]
     pub backup: crate::backup::NodeOptions,
-    /// Refuse to start without a certificate [default: no]
+    /// no: serve everybody without a certificate; yes: need one on loopback too [default: without one, serve only this user and root, on loopback]
     #[arg(long, value_name = "SWITCH", env = "DQLITEPY_REQUIRE_TLS", help_heading = FURTHER)]
     #[arg(value_parser = switch)]
-    require_tls: Option<bool>,
+    pub require_tls: Option<bool>,
     /// Whether a start moves damaged files aside [default: yes]
     #[arg(long, value_name = "SWITCH", env = "DQLITEPY_AUTO_RECOVERY", help_heading = FURTHER)]
     #[arg(value_parser = switch)]
@@ -143,7 +143,7 @@ impl ServerOptions {
             Some(mode?.to_possible_value()?.get_name().to_owned())
         }
         let all = [
-            ("bootstrap", word(Some(self.bootstrap))),
+            ("bootstrap", word(self.bootstrap)),
             ("cluster_id", self.cluster_id.clone()),
             ("bind", self.bind.clone()),
             ("voters", text(self.voters)),
@@ -187,9 +187,8 @@ pub fn listening_address(text: &str) -> Result<String, Infallible> {
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub enum BootstrapMode {
-    /// The first node of the list does, unless another one answers that it belongs to a cluster
-    Auto,
     /// The first node of the list does, when all others have answered that they are empty
+    #[value(alias = "auto")]
     Unanimous,
     /// This node never does
     Never,
@@ -201,6 +200,6 @@ pub enum BootstrapMode {
 pub enum StorageMode {
     /// All of them in memory
     Memory,
-    /// In the data directory, with memory as a cache; go-dqlite and 0.2 cannot open such a directory
+    /// In the data directory, with memory as a cache; go-dqlite cannot open such a directory
     File,
 }

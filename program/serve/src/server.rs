@@ -6,7 +6,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use dqlitepy::{Node, NodeState, generate_node_id};
+use dqlitepy::{Node, NodeState, Probe, generate_node_id};
 use dqlitepy_base::failure::{Cause, Failure, Result};
 use dqlitepy_base::terminal::notify;
 use dqlitepy_connect::{TlsSecrets, tls_files};
@@ -144,9 +144,10 @@ impl<'a> Server<'a> {
         Ok(is_started)
     }
 
-    /// Returns whether `--service` turns this failure of `start` into the exit code 78.
+    /// Returns whether this failure of `start` gives the exit code 78. Most do so only with `--service`.
     pub fn forbids_restart(&self, failure: &Failure) -> bool {
-        self.options.service && manager::is_permanent(failure, self.directory.as_ref(), &self.address)
+        failure.cause == Cause::NoBackup
+            || (self.options.service && manager::is_permanent(failure, self.directory.as_ref(), &self.address))
     }
 
     /// Serves /active at the node's address too. The other pages stay on loopback, because they have no authentication.
@@ -225,7 +226,9 @@ fn start(node: &Node, service: &Service, is_new: bool) -> Result<bool> {
     let (began, mut logged) = (Instant::now(), None::<(Instant, bool)>);
     loop {
         // The start goes on in the background; starting again waits for it.
-        let waiting = match call_unless(node, Node::launch, || service.is_stopping()) {
+        let waiting = match call_unless(node, Node::launch_and_join, || service.is_stopping()) {
+            // Unlike the node's status, a probe returns the cause of the failure too.
+            _ if is_in(node, NodeState::Failed) => return Ok(node.probe(Probe::Live).map(|_| false)?),
             _ if service.is_stopping() => return Ok(false),
             Err(failure) if failure.is_unanswered() => failure,
             done => return done.map(|()| true),

@@ -36,6 +36,11 @@ impl DirectoryGuard {
         Self(dir.to_owned())
     }
 
+    pub(crate) fn is_taken(dir: &Path) -> bool {
+        let dir = real(dir);
+        BUSY.get().lock().contains(&dir)
+    }
+
     /// Wakes all threads that wait to lock a data directory, so that each checks whether its node's startup was cancelled.
     pub(crate) fn wake_all() {
         drop(BUSY.get().lock());

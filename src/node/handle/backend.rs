@@ -26,7 +26,11 @@ impl Started for Backend {
     fn start(launch: &Launch<Self>, config: &Config) -> Result<Self> {
         match config.is_shared {
             false => launch.start_here(config).map(Self::Own),
-            true => SharedNode::start(config, |obstacle, time| launch.pause(obstacle, time)).map(Self::Shared),
+            true => {
+                let mut config = config.clone();
+                config.options.awaits_members &= launch.absent_hosts().is_none();
+                SharedNode::start(&config, |obstacle, time| launch.pause(obstacle, time)).map(Self::Shared)
+            }
         }
     }
 
@@ -81,6 +85,14 @@ impl Backend {
         match self {
             Self::Own(instance) => instance.check(),
             Self::Shared(shared) => shared.calls.check(),
+        }
+    }
+
+    /// Blocks until the node belongs to a cluster. Fails at once if it cannot join one.
+    pub(super) fn wait_joined(&self, call: &WakeSlot, deadline: Instant) -> Result<()> {
+        match self {
+            Self::Own(instance) => instance.background().wait_joined(call, deadline),
+            Self::Shared(shared) => shared.wait_joined(call, deadline),
         }
     }
 

@@ -10,6 +10,9 @@ impl Node {
     /// Opens a database. Later calls of `exec` and `query` use that database.
     pub(crate) fn open_db(&self, name: &str) -> Result<()> {
         db::check_name(name)?;
+        if self.defer_database(name)? {
+            return Ok(());
+        }
         self.call(|running| {
             let database = running.open_db(name)?;
             *running.current.lock() = Some(database);
@@ -18,15 +21,21 @@ impl Node {
     }
 
     pub(crate) fn exec(&self, sql: &str) -> Result<Changes> {
-        self.call(|running| running.database()?.exec(sql, running.deadline()))
+        self.call_when_joined(&self.starts, |running, deadline| {
+            running.database()?.exec(sql, deadline)
+        })
     }
 
     pub(crate) fn query(&self, sql: &str) -> Result<Vec<u8>> {
-        self.call(|running| running.database()?.query(sql, running.deadline()))
+        self.call_when_joined(&self.starts, |running, deadline| {
+            running.database()?.query(sql, deadline)
+        })
     }
 
     pub(crate) fn query_exact(&self, sql: &str) -> Result<Vec<u8>> {
-        self.call(|running| running.database()?.query_exact(sql, running.deadline()))
+        self.call_when_joined(&self.starts, |running, deadline| {
+            running.database()?.query_exact(sql, deadline)
+        })
     }
 }
 
@@ -58,7 +67,8 @@ impl Running {
             return Ok(current);
         }
         let none = || Error::misuse("no database is open on this node: call dqlitepy_node_open_db first");
-        let opened = self.open_db(self.previous_database.as_ref().ok_or_else(none)?)?;
+        let name = self.unopened_database.lock().clone().ok_or_else(none)?;
+        let opened = self.open_db(&name)?;
         Ok(Arc::clone(self.current.lock().get_or_insert(opened)))
     }
 
@@ -67,7 +77,7 @@ impl Running {
     pub(super) fn database_to_keep(&self) -> Option<String> {
         match &*self.current.lock() {
             Some(current) => current.is_stateless().then(|| current.name().to_owned()),
-            None => self.previous_database.clone(),
+            None => self.unopened_database.lock().clone(),
         }
     }
 }

@@ -53,6 +53,12 @@ impl Node {
         let running = match &*self.phase() {
             Phase::Starting(..) => return named("starting"),
             Phase::Running(running) => Arc::clone(running),
+            Phase::Failed(error) => {
+                return State {
+                    error: Some(error.clone()),
+                    ..named("failed")
+                };
+            }
             _ => return named("stopped"),
         };
         let instance = match (running.backend.instance(), &running.backend) {

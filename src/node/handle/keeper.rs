@@ -251,7 +251,7 @@ impl Keeper {
     /// Starts the node, and blocks until it stops or the keeper leaves.
     fn run(self: &Arc<Self>, goal: Goal) -> Result<()> {
         self.claims.announce_start();
-        self.node.start_to(goal)?;
+        self.node.start_to(goal, false)?;
         let running = self.node.running()?;
         if let Some(instance) = running.backend.instance() {
             let mut config = instance.config().clone();

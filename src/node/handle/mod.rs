@@ -3,6 +3,7 @@
 
 mod backend;
 mod databases;
+mod early_return;
 pub(super) mod health;
 pub(super) mod keeper;
 pub(super) mod metrics;
@@ -28,6 +29,7 @@ use crate::node::directory::{files, target, tls_settings};
 use crate::node::handle::backend::Backend;
 use crate::node::instance::{Instance, end_of_drain};
 use crate::node::launch::{Launch, Started, check_recovery};
+use crate::node::start::arrival::Arrival;
 use crate::wire::LeaderPriority;
 
 pub(crate) struct Node {
@@ -47,7 +49,7 @@ pub(crate) struct Node {
     reads: Arc<Reads>,
     /// The limit for the replay of this handle's own transactions; 0 if replay is off.
     replay_limit: Mutex<u64>,
-    /// The database that was current at the last `stop`, until the next start takes it.
+    /// The database that was current at the last `stop` or was chosen during a start, until that start takes it.
     kept_database: Mutex<Option<String>>,
 }
 
@@ -56,6 +58,8 @@ enum Phase {
     /// The node is starting. If that fails, the handle returns to the phase stored in `Before`.
     Starting(Arc<Launch<Backend>>, Before),
     Running(Arc<Running>),
+    /// The start has failed after its caller had been told of a success. Calls return this error until the next `stop`.
+    Failed(Error),
     Stopped,
     Destroyed,
 }
@@ -77,8 +81,11 @@ pub(super) struct Running {
     databases: Mutex<HashMap<String, Arc<Database>>>,
     indexes: Arc<OutdatedIndexes>,
     current: Mutex<Option<Arc<Database>>>,
-    /// The database that was current before the restart. It is opened at its first use, because a start may have no leader.
-    previous_database: Option<String>,
+    /// The database that was current before the restart, or was chosen before the node had joined. It is opened at its first use,
+    /// because a start may have no leader.
+    unopened_database: Mutex<Option<String>>,
+    /// The hosts that were absent when the empty node started, until a call has seen that the node has joined.
+    absent_hosts: Mutex<Option<Error>>,
     call_timeout: Timeout,
     busy_timeout: Duration,
     replay_limit: u64,
@@ -100,6 +107,7 @@ impl Node {
     /// Like `new`, with all settings.
     pub(crate) fn checked(config: Config) -> Result<Self> {
         files::check_dir(&config.dir)?;
+        target::note_opened(&config.dir);
         Self::of(config)
     }
 
@@ -193,14 +201,15 @@ impl Node {
         }
     }
 
-    /// Starts the node, or attaches to it if it runs in this process already. Returns when it belongs to a cluster.
+    /// Starts the node, or attaches to it if it runs in this process already. Returns when it belongs to a cluster, or when it is
+    /// empty and waits for an absent host. In that case a second call waits for the cluster.
     pub(crate) fn start(&self) -> Result<()> {
-        self.start_to(Goal::Serve)
+        self.start_to(Goal::Serve, true)
     }
 
     /// Starts the node as the only member of its cluster, with the data that it has.
     pub(crate) fn recover(&self) -> Result<()> {
-        self.start_to(Goal::Recover)
+        self.start_to(Goal::Recover, false)
     }
 
     pub(crate) fn check_recovery(&self) -> Result<()> {
@@ -213,23 +222,40 @@ impl Node {
 
     /// Starts an existing member at a new address, and has the cluster update its member list.
     pub(crate) fn change_address(&self) -> Result<()> {
-        self.start_to(Goal::ChangeAddress)
+        self.start_to(Goal::ChangeAddress, false)
     }
 
-    fn start_to(&self, goal: Goal) -> Result<()> {
+    fn start_to(&self, goal: Goal, may_return_early: bool) -> Result<()> {
         let deadline = Instant::now() + self.config.lock().options.start_timeout.get();
         self.starts.call(|call| {
-            if let Some(launch) = self.launch(goal, deadline)? {
-                launch.wait(call, deadline)?;
+            let launch = self.launch(goal, may_return_early, deadline)?;
+            if let Some((launch, is_own)) = &launch {
+                launch.wait(call, deadline, *is_own)?;
+                if *is_own && launch.has_returned_early() {
+                    return Ok(());
+                }
                 launch.outcome().transpose()?;
             }
             let running = self.running().map_err(stopped_meanwhile)?;
             running.backend.check().map_err(stopped_meanwhile)?;
-            if let Some(instance) = running.backend.own() {
-                let joined = instance.background().wait_joined(call, deadline);
-                joined.map_err(|error| unlisted(instance.config(), error))?;
+            let arrival = launch
+                .as_ref()
+                .filter(|(_, is_own)| *is_own)
+                .and_then(|(it, _)| it.arrival());
+            let is_unjoined = |error: Error| error.kind() == Kind::NoLeader;
+            if matches!(arrival, Some(Arrival::Early(_)))
+                && running.wait_joined(call, Instant::now()).is_err_and(is_unjoined)
+            {
+                return Ok(());
+            }
+            if running.backend.own().is_some() || running.absent_hosts.lock().is_some() {
+                running.wait_joined(call, deadline)?;
             }
             running.announced.store(true, Ordering::Release);
+            if let Some(Arrival::Last(hosts)) = arrival {
+                // The node serves, so an interrupt only ends this wait.
+                let _ = (running.wake.adopt(call)).and_then(|()| hosts.await_joins(call, deadline));
+            }
             Ok(())
         })
     }
@@ -240,15 +266,21 @@ impl Node {
         running.backend.instance()?.warning().map(str::to_owned)
     }
 
-    /// Begins starting the node and returns the `Launch` to wait on. Reuses a `Launch` that is already in progress.
+    /// Begins starting the node and returns the `Launch` to wait on. Reuses a `Launch` that is already in progress. The flag
+    /// is true if this call has begun it.
     ///
     /// Returns None if the node is already running but its startup is incomplete. Either an earlier `start` call left it running
     /// without succeeding, or it is still joining a cluster. The caller then only has to wait until the node has joined.
-    fn launch(&self, goal: Goal, deadline: Instant) -> Result<Option<Arc<Launch<Backend>>>> {
+    fn launch(
+        &self,
+        goal: Goal,
+        may_return_early: bool,
+        deadline: Instant,
+    ) -> Result<Option<(Arc<Launch<Backend>>, bool)>> {
         let _changing = self.change(deadline)?;
         let mut phase = self.phase();
         let before = match &*phase {
-            Phase::Starting(launch, _) if goal == Goal::Serve => return Ok(Some(Arc::clone(launch))),
+            Phase::Starting(launch, _) if goal == Goal::Serve => return Ok(Some((Arc::clone(launch), false))),
             Phase::Starting(..) => return Err(Error::misuse(format!("the node is starting{}", goal.advice()))),
             // Another handle has stopped it.
             Phase::Running(running) if running.backend.own().is_some_and(|it| it.is_stopped()) => Before::Stopped,
@@ -267,14 +299,18 @@ impl Node {
                     goal.advice()
                 )));
             }
+            Phase::Failed(error) => return Err(error.clone().with("stop the node before you start it again")),
             Phase::Destroyed => return Err(destroyed()),
             Phase::Configured => Before::Configured,
             Phase::Stopped => Before::Stopped,
         };
         let config = self.config.lock().clone();
-        let launch = Launch::begin(Config { goal, ..config })?;
+        config.has_handed_over.store(false, Ordering::Release);
+        // A shared node of `open` never waits for other hosts, whatever their state.
+        let may_return_early = may_return_early && (config.options.awaits_members || !config.is_shared);
+        let launch = Launch::begin(Config { goal, ..config }, may_return_early)?;
         *phase = Phase::Starting(Arc::clone(&launch), before);
-        Ok(Some(launch))
+        Ok(Some((launch, true)))
     }
 
     /// Takes the lock that keeps other threads from starting, stopping or destroying the node.
@@ -287,22 +323,24 @@ impl Node {
     }
 
     /// Locks and returns the handle's lifecycle state. If the state is `Starting` but the startup has ended, updates the state
-    /// first. It becomes `Running` after a success, and reverts to the previous state after a failure.
+    /// first. It becomes `Running` after a success, and reverts to the previous state after a failure that `start` reports.
     fn phase(&self) -> MutexGuard<'_, Phase> {
         let mut phase = self.phase.lock();
         if let Phase::Starting(launch, before) = &*phase
-            && launch.outcome().is_some()
+            && let Some(outcome) = launch.outcome()
         {
-            *phase = match (launch.take(), before) {
-                (Some(backend), _) => Phase::Running(Arc::new(self.running_with(backend))),
-                (None, Before::Configured) => Phase::Configured,
-                (None, Before::Stopped) => Phase::Stopped,
+            let absent_hosts = launch.absent_hosts().cloned();
+            *phase = match (launch.take(), outcome, before) {
+                (Some(backend), ..) => Phase::Running(Arc::new(self.running_with(backend, absent_hosts))),
+                (None, Err(error), _) if launch.has_returned_early() => Phase::Failed(error),
+                (None, _, Before::Configured) => Phase::Configured,
+                (None, _, Before::Stopped) => Phase::Stopped,
             };
         }
         phase
     }
 
-    fn running_with(&self, backend: Backend) -> Running {
+    fn running_with(&self, backend: Backend, absent_hosts: Option<Error>) -> Running {
         let options = self.config.lock().options.clone();
         let me = backend.me();
         crate::metrics::nodes::count_for(me.id, &me.address, &self.metrics);
@@ -320,7 +358,8 @@ impl Node {
             own,
             databases: Mutex::new(HashMap::new()),
             current: Mutex::new(None),
-            previous_database: self.kept_database.lock().take(),
+            unopened_database: Mutex::new(self.kept_database.lock().take()),
+            absent_hosts: Mutex::new(absent_hosts),
             call_timeout: options.call_timeout,
             busy_timeout: Duration::from_millis(options.busy_timeout_ms.into()),
             reads: Arc::clone(&self.reads),
@@ -332,6 +371,13 @@ impl Node {
 
     /// Transfers this node's leadership and voter role to other members, if any can take them.
     pub(crate) fn handover(&self) -> Result<()> {
+        if let Phase::Starting(launch, _) = &*self.phase() {
+            // The node may find a cluster to join before the caller stops it.
+            self.config.lock().has_handed_over.store(true, Ordering::Release);
+            if launch.has_returned_early() {
+                return Ok(());
+            }
+        }
         self.handover_until(None)
     }
 
@@ -341,9 +387,12 @@ impl Node {
             // The node stays for its other processes, and the cluster must not lose a voter whenever a worker ends.
             let stays = match &running.backend {
                 Backend::Own(_) => false,
-                Backend::Shared(shared) if !shared.is_serving() => return Ok(()),
+                Backend::Shared(shared) if !shared.is_serving() && shared.instance().is_none() => return Ok(()),
                 Backend::Shared(shared) => shared.claims.sees_handles(),
             };
+            if stays && running.backend.instance().is_some_and(|it| it.background().waits()) {
+                return Ok(());
+            }
             let Some(instance) = &running.backend.instance().filter(|_| !stays) else {
                 let address = &running.backend.me().address;
                 return running.while_led(|connector| client::give_lead_away(connector, me, address, 0, deadline));
@@ -355,6 +404,9 @@ impl Node {
                     "the node was still being made a voter at the deadline; nothing was changed",
                 ));
             };
+            if instance.callbacks().is_new() {
+                return Ok(());
+            }
             running.while_led(|connector| client::handover(connector, me, deadline))
         })
     }
@@ -365,6 +417,10 @@ impl Node {
         let _changing = self.change(deadline)?;
         if let Some(launch) = self.unstarted(Phase::Stopped) {
             return launch.give_up(deadline);
+        }
+        if let phase @ Phase::Failed(_) = &mut *self.phase() {
+            *phase = Phase::Stopped;
+            return Ok(());
         }
         let running = self.running()?;
         let drained = end_of_drain(deadline);
@@ -427,18 +483,18 @@ impl Node {
 
     /// Opens a session with its own transaction. It is closed when this handle is stopped or destroyed.
     pub(crate) fn open_session(&self, name: &str, wake: Arc<WakeSlot>) -> Result<SharedSession> {
-        self.call(|running| {
+        self.call_when_joined(&Arc::clone(&wake), |running, deadline| {
             running.wake.adopt(&wake)?;
             let connector = Arc::clone(&running.connector);
-            let deadline = running.deadline();
             let session = SharedSession::open(name, connector, wake, running.call_timeout.clone())?;
             running.indexes.check(name, deadline);
             Ok(session.of_node(Arc::clone(&running.wake)))
         })
     }
 
-    /// Like `open_session`, but does not wait for a leader.
+    /// Like `open_session`, but does not wait for a leader. It waits only for an unshared node that is to found its cluster.
     pub(crate) fn unconnected_session(&self, name: &str) -> Result<SharedSession> {
+        self.await_launch(&self.starts, self.call_deadline())?;
         self.call(|running| {
             if let Backend::Shared(shared) = &running.backend {
                 shared.keeper.check_data()?;
@@ -459,7 +515,7 @@ impl Node {
 
     /// Returns the connector that finds the leader through this node. Fails if the node is not running.
     pub(crate) fn connector(&self) -> Result<Arc<Connector>> {
-        self.call(|running| Ok(Arc::clone(&running.connector)))
+        self.call_when_joined(&self.starts, |running, _| Ok(Arc::clone(&running.connector)))
     }
 
     /// Registers `wake` to be called when the running node fails or any handle stops it.
@@ -485,19 +541,16 @@ impl Node {
 
     /// Runs `call` on the running node. `stop` and `destroy` wait until `call` has returned.
     fn call<T>(&self, call: impl FnOnce(&Running) -> Result<T>) -> Result<T> {
-        let running = self.running()?;
-        let _inside = running.calls.read();
-        running.backend.check()?;
-        running.wake.check()?;
-        call(&running).map_err(|error| match running.backend.own() {
-            Some(instance) => instance.explain(error),
-            None => error,
-        })
+        self.running()?.call(call)
     }
 
     pub(super) fn running(&self) -> Result<Arc<Running>> {
         match &*self.phase() {
             Phase::Running(running) => Ok(Arc::clone(running)),
+            Phase::Starting(launch, _) if launch.has_returned_early() => {
+                Err((launch.obstacle()).unwrap_or_else(|| Error::new(Kind::NoLeader, "the node is still starting")))
+            }
+            Phase::Failed(error) => Err(error.clone()),
             Phase::Starting(..) => Err(Error::misuse(
                 "the node is still starting: dqlitepy_node_start waits for it",
             )),
@@ -509,6 +562,31 @@ impl Node {
 }
 
 impl Running {
+    fn call<T>(&self, call: impl FnOnce(&Self) -> Result<T>) -> Result<T> {
+        let _inside = self.calls.read();
+        self.backend.check()?;
+        self.wake.check()?;
+        call(self).map_err(|error| match self.backend.own() {
+            Some(instance) => instance.explain(error),
+            None => error,
+        })
+    }
+
+    /// Blocks until the node belongs to a cluster.
+    fn wait_joined(&self, call: &WakeSlot, deadline: Instant) -> Result<()> {
+        self.backend.wait_joined(call, deadline).map_err(|error| {
+            let absent = self
+                .absent_hosts
+                .lock()
+                .clone()
+                .filter(|_| error.kind() == Kind::NoLeader);
+            let error = unlisted(self.backend.config(), error);
+            absent.iter().fold(error, |error, absent| error.with(absent.message()))
+        })?;
+        *self.absent_hosts.lock() = None;
+        Ok(())
+    }
+
     fn deadline(&self) -> Instant {
         Instant::now() + self.call_timeout.get()
     }

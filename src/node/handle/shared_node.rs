@@ -97,7 +97,7 @@ impl SharedNode {
         keeper.handle.get_or_init(|| Arc::downgrade(&claims));
         let me = wait_until_serving(&config, &keeper, &claims, pause).inspect_err(|_| {
             // The first error says more.
-            let _ = keeper.leave(Instant::now() + limits::STOP.get());
+            let _ = depart(&keeper, &claims, Instant::now() + limits::STOP.get());
         })?;
         let me = me.unwrap_or_else(|| Entry {
             id,
@@ -147,11 +147,21 @@ impl SharedNode {
     }
 
     pub(super) fn leave(&self, deadline: Instant) -> Result<()> {
-        if let Some(partner) = self.keeper.announce_departure() {
-            self.keeper.hand_over_if_last(&partner, end_of_drain(deadline));
+        depart(&self.keeper, &self.claims, deadline)
+    }
+
+    /// Blocks until a process serves the node, after a start that has returned earlier.
+    pub(super) fn wait_joined(&self, call: &WakeSlot, deadline: Instant) -> Result<()> {
+        while !self.is_serving() {
+            self.failure().map_or(Ok(()), Err)?;
+            let left = deadline.saturating_duration_since(Instant::now());
+            if left.is_zero() {
+                let reason = self.obstacle().unwrap_or_else(|| "it is still starting".to_owned());
+                return Err(Error::new(Kind::NoLeader, format!("not joined yet: {reason}")));
+            }
+            call.pause(left.min(5 * POLL))?;
         }
-        self.claims.withdraw();
-        self.keeper.leave(deadline)
+        Ok(())
     }
 
     /// Returns the reason why no process runs the node, if this one has tried to.
@@ -189,6 +199,15 @@ impl Drop for SharedNode {
     fn drop(&mut self) {
         self.keeper.dismiss(Instant::now() + limits::STOP.get());
     }
+}
+
+/// Leaves the node to the host's other processes. The last one hands its vote over first.
+fn depart(keeper: &Keeper, claims: &Claims, deadline: Instant) -> Result<()> {
+    if let Some(partner) = keeper.announce_departure() {
+        keeper.hand_over_if_last(&partner, end_of_drain(deadline));
+    }
+    claims.withdraw();
+    keeper.leave(deadline)
 }
 
 /// Without `awaits_members`, returns None as soon as the start depends on other hosts or processes.

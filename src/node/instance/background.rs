@@ -1,12 +1,13 @@
 //! Starts, wakes and stops a node's background threads, and lets callers wait until the node has joined.
 
 use std::os::unix::thread::{JoinHandleExt, RawPthread};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
-use crate::client::{self, Role, Wake, WakeSlot};
+use crate::client::{self, Role, Targets, Wake, WakeSlot};
 use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::log;
@@ -32,7 +33,7 @@ pub(crate) struct Background {
     /// Interrupts the thread's requests when the node stops.
     calls: WakeSlot,
     /// True if the node gave up its voter role before it last stopped, and must now reclaim that role. The mutex is also held
-    /// while the role is being reclaimed or given up.
+    /// while the role is being reclaimed or given up, and while the node becomes a member.
     returns: Mutex<bool>,
     leader_priority: Mutex<LeaderPriority>,
     is_sticky_leader: bool,
@@ -191,6 +192,7 @@ impl Background {
     /// Prepares to hand over this node's voter role. After this call, the background thread does not reclaim the role until the
     /// node is restarted. Hold the returned guard during the handover. Returns None on timeout.
     pub(crate) fn give_vote_away(&self, node: &Instance, deadline: Instant) -> Option<MutexGuard<'_, bool>> {
+        node.config().has_handed_over.store(true, Ordering::Release);
         let mut returns = self.returns.try_lock_until(deadline)?;
         *returns = false;
         // Who has no vote has none to take back. But a node that is joining may have one that is not in its log yet.
@@ -200,6 +202,22 @@ impl Background {
             let _ = files::note_handover(node.dir());
         }
         Some(returns)
+    }
+
+    /// Runs `enter`, which makes the node a member with a role for these targets. A handover either waits for `enter` and then gives
+    /// the vote away, or comes first, and then the targets leave the node a spare.
+    pub(crate) fn enter_cluster(&self, node: &Instance, enter: impl FnOnce(Targets) -> Result<()>) -> Result<()> {
+        let mut returns = self.returns.lock();
+        let targets = node.config().options.targets;
+        if !node.config().has_handed_over.load(Ordering::Acquire) {
+            return enter(targets);
+        }
+        *returns = false;
+        if targets.voters > 1 {
+            // The next start asks for the vote. A full disk must not prevent the join.
+            let _ = files::note_handover(node.dir());
+        }
+        enter(Targets { voters: 1, standbys: 0 })
     }
 
     /// Reclaims the voter role that this node handed over before its last stop, if the cluster has exactly two members. The

@@ -5,7 +5,7 @@ mod steps;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
@@ -17,6 +17,8 @@ use crate::log;
 use crate::node::config::{Config, Goal};
 use crate::node::directory::busy::DirectoryGuard;
 use crate::node::instance::Instance;
+use crate::node::start::arrival::{self, Arrival};
+use crate::node::start::lists;
 use crate::sys;
 pub(super) use steps::{check_recovery, complete, keep_key};
 
@@ -33,6 +35,8 @@ pub(crate) trait Started: Sized + Send + 'static {
 pub(crate) struct Launch<T> {
     place: String,
     dir: PathBuf,
+    /// Is set before the start changes anything, and only for a caller that may return early.
+    arrival: OnceLock<Arrival>,
     state: Mutex<State<T>>,
     changed: Condvar,
 }
@@ -42,6 +46,8 @@ struct State<T> {
     /// The started node, until `take` removes it.
     instance: Option<T>,
     unwanted: bool,
+    /// Whether the caller has been told of a success although the start continues.
+    has_returned_early: bool,
     /// The error of the last failed attempt to start. It tells what the node is still waiting for.
     obstacle: Option<Error>,
     /// A counter that is incremented to wake the waiting threads, so that they check for an interrupt.
@@ -49,36 +55,46 @@ struct State<T> {
 }
 
 impl<T: Started> Launch<T> {
-    pub(crate) fn begin(config: Config) -> Result<Arc<Self>> {
+    /// With `may_return_early`, an empty node first looks for its listed hosts.
+    pub(crate) fn begin(config: Config, may_return_early: bool) -> Result<Arc<Self>> {
         let launch = Arc::new(Self {
             place: config.address.to_string(),
             dir: config.dir.clone(),
+            arrival: OnceLock::new(),
             state: Mutex::new(State {
                 outcome: None,
                 instance: None,
                 unwanted: false,
+                has_returned_early: false,
                 obstacle: None,
                 rung: 0,
             }),
             changed: Condvar::new(),
         });
         let doing = Arc::clone(&launch);
-        sys::spawn("dqlite-start", move || doing.run(&config))
+        sys::spawn("dqlite-start", move || doing.run(&config, may_return_early))
             .map_err(|error| Error::internal(format!("no thread to start the node on: {error}")))?;
         Ok(launch)
     }
 
-    fn run(&self, config: &Config) {
-        // A shared node is started by its keeper, whose own launch takes the guard.
-        let turn = (!config.is_shared).then(|| DirectoryGuard::wait(&config.dir, || self.state.lock().unwanted));
-        let outcome = match turn {
-            Some(None) => Err(self.given_up()),
-            _ => catch_unwind(AssertUnwindSafe(|| T::start(self, config))).unwrap_or_else(|_| {
-                Err(Error::internal(
-                    "a bug in libdqlitepy: the start panicked; please report it",
-                ))
-            }),
+    fn run(&self, config: &Config, may_return_early: bool) {
+        let mut turn = None;
+        let start = || {
+            if may_return_early {
+                self.look_for_hosts(config);
+            }
+            // A shared node is started by its keeper, whose own launch takes the guard.
+            if !config.is_shared {
+                let guard = DirectoryGuard::wait(&config.dir, || self.state.lock().unwanted);
+                turn = Some(guard.ok_or_else(|| self.given_up())?);
+            }
+            T::start(self, config)
         };
+        let outcome = catch_unwind(AssertUnwindSafe(start)).unwrap_or_else(|_| {
+            Err(Error::internal(
+                "a bug in libdqlitepy: the start panicked; please report it",
+            ))
+        });
         let mut state = self.state.lock();
         let outcome = match outcome {
             Ok(instance) if state.unwanted => {
@@ -97,6 +113,38 @@ impl<T: Started> Launch<T> {
         self.changed.notify_all();
     }
 
+    fn look_for_hosts(&self, config: &Config) {
+        // The start itself reports wrong settings.
+        let Some(Ok(config)) = arrival::needs_other_hosts(config).then(|| complete(config)) else {
+            return;
+        };
+        if let Some(arrival) = Arrival::look(&config)
+            && let Arrival::Early(reason) = self.arrival.get_or_init(|| arrival)
+            && DirectoryGuard::is_taken(&config.dir)
+            && lists::is_founder(&config, &self.place)
+        {
+            // The start of another handle listens already, and keeps this one waiting for the directory.
+            self.state.lock().obstacle = Some(reason.clone());
+            self.changed.notify_all();
+        }
+    }
+
+    pub(crate) fn arrival(&self) -> Option<&Arrival> {
+        self.arrival.get()
+    }
+
+    /// Returns the absent hosts as an error, if the caller need not wait for the cluster.
+    pub(crate) fn absent_hosts(&self) -> Option<&Error> {
+        match self.arrival()? {
+            Arrival::Early(reason) => Some(reason),
+            Arrival::Last(_) => None,
+        }
+    }
+
+    pub(crate) fn has_returned_early(&self) -> bool {
+        self.state.lock().has_returned_early
+    }
+
     /// Starts the node. A normal start (`Goal::Serve`) is retried while it fails with `Kind::NoLeader`, which means that the
     /// node's host name does not resolve yet or that the configured peers do not answer. Such a failure has no side effects.
     pub(crate) fn start_here(&self, config: &Config) -> Result<Arc<Instance>> {
@@ -112,7 +160,10 @@ impl<T: Started> Launch<T> {
                 Err(error) if error.kind() == Kind::NoLeader && config.goal == Goal::Serve => error,
                 done => return done,
             };
-            pause(obstacle)?;
+            // Those hosts have answered by now, and must not find the port closed for long.
+            if obstacle.detail() != Detail::AwaitsHosts {
+                pause(obstacle)?;
+            }
         }
     }
 
@@ -120,6 +171,7 @@ impl<T: Started> Launch<T> {
     pub(crate) fn pause(&self, obstacle: Error, time: Duration) -> Result<()> {
         let mut state = self.state.lock();
         state.obstacle = Some(obstacle);
+        self.changed.notify_all();
         self.changed.wait_while_for(&mut state, |state| !state.unwanted, time);
         if state.unwanted { Err(self.given_up()) } else { Ok(()) }
     }
@@ -147,8 +199,8 @@ impl<T: Started> Launch<T> {
     }
 
     /// Waits until the node's startup has ended, successfully or not; `outcome` then tells which. Another thread can interrupt
-    /// the wait through `call`.
-    pub(crate) fn wait(self: &Arc<Self>, call: &WakeSlot, deadline: Instant) -> Result<()> {
+    /// the wait through `call`. With `may_return_early`, the wait also ends when the node listens and waits for an absent host.
+    pub(crate) fn wait(self: &Arc<Self>, call: &WakeSlot, deadline: Instant, may_return_early: bool) -> Result<()> {
         call.watch(Box::new(LaunchWaker(Arc::downgrade(self))))?;
         loop {
             let rung = self.state.lock().rung;
@@ -156,6 +208,14 @@ impl<T: Started> Launch<T> {
             call.check()?;
             let mut state = self.state.lock();
             if state.outcome.is_some() {
+                return Ok(());
+            }
+            let listens = state
+                .obstacle
+                .as_ref()
+                .is_some_and(|it| it.detail() == Detail::AwaitsHosts);
+            if may_return_early && listens && self.absent_hosts().is_some() {
+                state.has_returned_early = true;
                 return Ok(());
             }
             if state.rung == rung && self.changed.wait_until(&mut state, deadline).timed_out() {

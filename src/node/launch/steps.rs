@@ -7,7 +7,7 @@ use crate::db::OutdatedIndexes;
 use crate::error::{Error, Kind, Result};
 use crate::log;
 use crate::metrics::Metrics;
-use crate::node::config::{Bootstrap, Config, Goal};
+use crate::node::config::{Config, Goal};
 use crate::node::directory::access;
 use crate::node::directory::extension_settings;
 use crate::node::directory::files::{self, Entry};
@@ -140,7 +140,7 @@ fn start(config: &Config, pause: Pause<'_>) -> Result<Arc<Instance>> {
 }
 
 fn waits_to_found(config: &Config, error: &Error) -> bool {
-    error.kind() == Kind::NoLeader && config.goal == Goal::Serve && config.options.bootstrap == Bootstrap::Unanimous
+    error.kind() == Kind::NoLeader && config.goal == Goal::Serve
 }
 
 /// Blocks until the listed hosts have answered, or the directory has other files. Returns the last obstacle, with which the start

@@ -1,12 +1,12 @@
 //! Decides whether a *lone node*, whose cluster has never had another member, may serve beside the other hosts of its list.
 //!
-//! It stops if another cluster has several members or lists it. An unrelated single node may be about to be added, so it counts
-//! only under the unanimous bootstrap, which adds none. Of such nodes, the first one in the list that has data continues, or else
-//! the first one. The others store their refusal. Ids decide nothing, because clones of one directory share them.
+//! It stops if another cluster has several members or lists it. Of several lone nodes, the first one in the list that has data
+//! continues, or else the first one. The others store their refusal. Ids decide nothing, because clones of one directory share them.
 //!
-//! Under that bootstrap, a lone node takes no clients and no members until each host before it in the list has no cluster or has
-//! withdrawn. So at most one of them acknowledges writes. The first host waits for nobody, so that it can grow into a cluster.
-//! A node that has served under its list restarts without the others, because none of them founds a cluster without its answer.
+//! Unless its bootstrap is forced, a lone node takes no clients and no members until each host before it in the list has no
+//! cluster or has withdrawn. So at most one of them acknowledges writes. The first host waits for nobody, so that it can grow into a
+//! cluster. A node that has served under its list restarts without the others, because none of them founds a cluster without its
+//! answer.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -36,8 +36,6 @@ pub(crate) struct OtherCluster {
     /// True if this node must stop. False if the mistake may be the other node's.
     pub(crate) is_certain: bool,
     pub(crate) address: String,
-    /// True if the other node may be waiting to be added to this cluster.
-    pub(crate) can_be_added: bool,
     /// Whether this node had no data at the comparison.
     was_empty: bool,
     /// The listed hosts that have not decided yet whether they may serve.
@@ -45,7 +43,7 @@ pub(crate) struct OtherCluster {
 }
 
 impl OtherCluster {
-    /// Ends the node's service and returns the reason. Under the unanimous bootstrap it also stores the reason. Otherwise a restart
+    /// Ends the node's service, and stores and returns the reason. Without that record a restart
     /// would serve while the other host is down, and one write could make an empty node win against the real data.
     pub(crate) fn yield_to(self, node: &Instance) -> Error {
         let lasting = format!(
@@ -53,7 +51,7 @@ impl OtherCluster {
             self.verdict.message(),
             node.dir().join(REPLACED).display()
         );
-        let id = node.callbacks().identity().id().filter(|_| is_unanimous(node));
+        let id = node.callbacks().identity().id();
         let stored = id.map(|id| cluster_identity::note_replacement(node.dir(), id, &lasting));
         let verdict = match &stored {
             None => self.verdict,
@@ -87,7 +85,8 @@ pub(crate) fn await_turn(node: &Instance, pause: Pause<'_>) -> Result<()> {
     let (me, identity) = (&node.me().address, node.callbacks().identity());
     let earlier = listed(node).into_iter().take_while(|it| it != me);
     let hosts: Vec<String> = earlier.chain([me.clone()]).collect();
-    let must_wait = is_unanimous(node) && hosts.len() > 1 && !identity.has_had_turn(&hosts);
+    let is_forced = node.config().options.bootstrap == Bootstrap::Force;
+    let must_wait = !is_forced && hosts.len() > 1 && !identity.has_had_turn(&hosts);
     loop {
         node.check()?;
         let status = name_cluster(node).and_then(|()| node.status());
@@ -160,10 +159,6 @@ fn earlier_hosts(node: &Instance, survey: &Survey) -> Option<Error> {
     })
 }
 
-fn is_unanimous(node: &Instance) -> bool {
-    node.config().options.bootstrap == Bootstrap::Unanimous
-}
-
 fn listed(node: &Instance) -> Vec<String> {
     node.config().cluster.iter().map(ToString::to_string).collect()
 }
@@ -199,15 +194,9 @@ fn look(
     let client = Client::with(connector).for_call(slot);
     client.set_timeout(limit.as_millis() as u32);
     let is_older = |it: &Report| it.members.len() > 1 || it.lists(me);
-    let is_unanimous = is_unanimous(node);
     let clusters = survey.reports.iter().filter(|it| !it.members.is_empty());
     let strongest = clusters
-        .map(|it| {
-            (
-                it,
-                is_unanimous && !is_older(it) && precedes(&it.address, me, &listed, &client),
-            )
-        })
+        .map(|it| (it, !is_older(it) && precedes(&it.address, me, &listed, &client)))
         .min_by_key(|(it, first)| (!is_older(it), it.node.is_empty(), !first, place(&listed, &it.address)));
     let Some((other, comes_first)) = strongest else {
         return Ok(Some((survey, None)));
@@ -222,14 +211,13 @@ fn look(
     let yields = if is_empty == other.node.is_empty() {
         comes_first
     } else {
-        is_unanimous && is_empty
+        is_empty
     };
     let waits = |it: &&Report| it.node.profile.as_ref().is_some_and(|profile| profile.is_unchecked);
     let other = OtherCluster {
         verdict: verdict(node, is_empty, other, &survey),
         is_certain: is_older(other) || yields,
         address: other.address.clone(),
-        can_be_added: !is_unanimous && other.node.is_empty(),
         was_empty: is_empty,
         waiting: survey
             .reports

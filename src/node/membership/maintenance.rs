@@ -9,7 +9,7 @@ use crate::error::{Kind, Result};
 use crate::limits;
 use crate::log;
 use crate::metrics::Metrics;
-use crate::node::config::{Bootstrap, Config};
+use crate::node::config::Config;
 use crate::node::directory::doubt;
 use crate::node::directory::files::{self, Entry, entry};
 use crate::node::instance::Instance;
@@ -130,14 +130,10 @@ impl Maintenance {
             Some(other) if !self.warned_of_split => {
                 self.warned_of_split = true;
                 let (address, theirs) = (&node.me().address, &other.address);
-                let advice = match other.can_be_added {
-                    true => format!("add it with `dqlitepy add {address} {theirs}` (API: dqlitepy_client_add), or"),
-                    false => "clusters cannot be merged, so".to_owned(),
-                };
                 log::warn(format_args!(
-                    "node {} at {address} is alone in its cluster, and the listed node {theirs} in one of its own: {advice} stop \
-                     the node whose data you do not need, rename its data directory, and start it with an empty one that has \
-                     only its *.crt and *.key files, if any",
+                    "node {} at {address} is alone in its cluster, and the listed node {theirs} in one of its own: clusters \
+                     cannot be merged, so stop the node whose data you do not need, rename its data directory, and start it with \
+                     an empty one that has only its *.crt and *.key files, if any",
                     node.me().id
                 ));
             }
@@ -237,8 +233,8 @@ impl Maintenance {
             self.told_of_voters = 0;
         } else if !changed && voters != self.told_of_voters {
             self.told_of_voters = voters;
-            // That bootstrap's list names all hosts, so the number is intended, or the others are still to come.
-            let is_planned = config.options.bootstrap == Bootstrap::Unanimous && voters <= config.cluster.len();
+            // The list names all hosts, so the number is intended, or the others are still to come.
+            let is_planned = voters <= config.cluster.len();
             log::warn_if(
                 !is_planned,
                 format_args!(

@@ -1,6 +1,6 @@
 //! Detects a split cluster: nodes that share one configured address list have formed two separate clusters.
 //!
-//! The first node of the list (the *founder*) starts a new cluster if it has no data and no other node answers. If the founder
+//! An empty node (the *founder*) starts a new cluster without the others' answers if it is forced to, or lists none. If the founder
 //! had merely lost its data while the other nodes were down, two clusters exist once they return. The newer cluster must then
 //! stop and report why.
 //!

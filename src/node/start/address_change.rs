@@ -12,7 +12,7 @@
 use crate::client::{Client, Expected, Member, ask_unless_absent, members};
 use crate::error::{Error, Kind, Result};
 use crate::net::Address;
-use crate::node::config::{Bootstrap, Config, Goal};
+use crate::node::config::{Config, Goal};
 use crate::node::directory::cluster_identity::ClusterIdentity;
 use crate::node::directory::files::{self, Entry, Join};
 use crate::node::directory::inspect::inspect;
@@ -48,9 +48,7 @@ pub(crate) fn plan(config: &Config, me: &Entry, former: &Entry) -> Result<Option
     }
     let in_log = if has_log { inspect(dir)?.members } else { Vec::new() };
     // Clones of one directory share the node's id, so a list with that id proves nothing. `lone_node` decides which continues.
-    let is_checked_later = config.goal == Goal::Serve
-        && config.options.bootstrap == Bootstrap::Unanimous
-        && ClusterIdentity::load(dir).is_alone();
+    let is_checked_later = config.goal == Goal::Serve && ClusterIdentity::load(dir).is_alone();
     if let [only] = in_log.as_slice()
         && only.id == me.id
         // A damaged log may have lost the others.

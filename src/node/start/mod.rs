@@ -1,6 +1,7 @@
 //! Decides whether and how a node may start. This happens before dqlite's C code runs.
 
 pub(super) mod address_change;
+pub(super) mod arrival;
 pub(super) mod foreign_files;
 pub(super) mod founding;
 pub(super) mod healing;

@@ -36,11 +36,9 @@ impl Plan {
         }
         match files::load_join(&config.dir)? {
             Some(Join::Reset) => return Ok(Self::Reset),
-            // It has asked nobody yet to be taken in, and may still found a cluster if it is told to.
-            Some(Join::New) if matches!(config.options.bootstrap, Bootstrap::Force | Bootstrap::Unanimous) => {
-                return founding::decide(config, address);
-            }
-            Some(Join::New | Join::Pending) => return Ok(Self::Join),
+            // It has asked nobody yet to be taken in, and may still found a cluster.
+            Some(Join::New) => return founding::decide(config, address),
+            Some(Join::Pending) => return Ok(Self::Join),
             None => {}
         }
         // Without a log, a node that knows other members is a spare of theirs, to which raft may never have said a word; any

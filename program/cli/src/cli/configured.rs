@@ -165,6 +165,9 @@ fn take_user(place: &Place, arguments: &mut [OsString]) -> Result<()> {
 
 /// Returns the options with which a command encrypts and decrypts the service's store as the service does.
 fn keys_of_store(settings: &Settings, given: &Given<'_>) -> Vec<String> {
+    if given.has("create") {
+        return Vec::new();
+    }
     let writes = given.command.get_name() == "backup" && !given.has("list") && !given.has("verify");
     let (option, mut keys) = match writes {
         true => (
@@ -192,7 +195,7 @@ fn missing_operands(place: &Place, given: &Given<'_>) -> Vec<&'static str> {
     let (command, count) = (given.command, given.operands.len());
     let required = command.get_positionals().filter(|it| it.is_required_set()).count();
     let names_cluster = || given.operands.first().is_some_and(|first| is_cluster(first));
-    let reads_only_store = ["list", "verify", "output"].iter().any(|key| given.has(key));
+    let takes_only_store = ["list", "verify", "create", "output"].iter().any(|key| given.has(key));
     let (is_missing, keys): (bool, &[&str]) = match command.get_name() {
         "dqlitepy" => (
             given.operands.first().is_some_and(|first| is_database(first)),
@@ -201,7 +204,7 @@ fn missing_operands(place: &Place, given: &Given<'_>) -> Vec<&'static str> {
         "certs" | "run" => (false, &[]),
         "serve" => (!given.has("directory"), &["dir"]),
         "diff" => (count == 0, &["backup"]),
-        "backup" | "restore" if reads_only_store => (count == 0, &["backup"]),
+        "backup" | "restore" if takes_only_store => (count == 0, &["backup"]),
         "undo" if given.has("saved") => (count == 0, &["cluster"]),
         "restore" | "undo" if count == 0 => (true, &["cluster", "backup"]),
         "backup" | "restore" | "undo" => (count == 1 && !names_cluster(), &["cluster"]),
@@ -282,12 +285,11 @@ fn options(place: &Place, settings: &Settings, given: &Given<'_>) -> Result<Vec<
             });
         }
     }
+    if name == "run" && settings.mount() == Some(false) && !given.has("mount") && !given.has("no-mount") {
+        added.push("--no-mount".to_owned());
+    }
     if name == "serve" && settings.has("program") {
         warn("Note: `serve` runs only the node of the configuration. `dqlitepy run` also starts its program.");
-        // The default of `run`.
-        added.extend(
-            (!settings.has("bootstrap") && !given.has("bootstrap")).then(|| "--bootstrap=unanimous".to_owned()),
-        );
     }
     Ok(added)
 }

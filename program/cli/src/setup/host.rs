@@ -90,7 +90,6 @@ impl<'a> Host<'a> {
         );
         settings.set("cluster", members);
         settings.set("tls-secret", utf8(&self.config.path.with_extension("secret"))?);
-        settings.0.entry("bootstrap").or_insert("unanimous".into());
         // A node that was started by hand keeps its data.
         let inner = settings
             .get("databases")

@@ -22,6 +22,7 @@ const POLL: Duration = Duration::from_millis(5);
 impl Keeper {
     /// In a cluster of two, tells the host's other processes that this one leaves, and returns the other member.
     pub(crate) fn announce_departure(&self) -> Option<Address> {
+        self.node.forgo_vote_if_joining();
         let partner = self.node.partner()?;
         self.state.lock().is_departing = true;
         // In this order: a process that sees a serving node without handles concludes that the extension keeps it.
@@ -66,8 +67,19 @@ impl Node {
     pub(crate) fn hand_over_to_partner(&self) {
         let deadline = end_of_drain(Instant::now() + self.config.lock().options.stop_timeout.get());
         let is_own = self.running().is_ok_and(|it| it.backend.own().is_some());
+        if is_own {
+            self.forgo_vote_if_joining();
+        }
         if is_own && self.partner().is_some_and(|it| self.reaches(&it, deadline)) {
             self.try_handover(deadline);
+        }
+    }
+
+    /// Keeps a join from making the node one of two voters after `partner` has found that it is none.
+    fn forgo_vote_if_joining(&self) {
+        if let Some(node) = self.instance().filter(|it| it.background().waits()) {
+            let deadline = end_of_drain(Instant::now() + limits::STOP.get());
+            drop(node.background().give_vote_away(&node, deadline));
         }
     }
 

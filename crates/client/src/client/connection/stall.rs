@@ -20,8 +20,13 @@ const CONNECT: Duration = Duration::from_millis(500);
 
 /// Returns true if the cause of `error` is that the node at `address` is stalled: it accepts connections but does not answer.
 pub fn is_stalled(address: &str, error: &Error) -> bool {
+    error.kind() == Kind::Timeout && !is_absent(address)
+}
+
+/// Returns true if `address` accepts no connection.
+pub fn is_absent(address: &str) -> bool {
     let accepts = |address: Address| net::dial(&address, Instant::now() + CONNECT).is_ok();
-    error.kind() == Kind::Timeout && Address::parse_peer(address, "address").is_ok_and(accepts)
+    !Address::parse_peer(address, "address").is_ok_and(accepts)
 }
 
 /// Returns true if a node with other TLS settings runs at `address`, to which a request with `tls` has failed. Such a node is not

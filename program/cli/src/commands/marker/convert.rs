@@ -120,7 +120,7 @@ fn start_node(options: &MarkerOptions, marker: &Marker, wait_ms: u32) -> Result<
         return Ok(None);
     };
     node.set_start_timeout(connect::milliseconds(wait_ms))?;
-    node.launch()?;
+    node.launch_and_join()?;
     Ok(Some((node, lock)))
 }
 

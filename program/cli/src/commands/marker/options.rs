@@ -4,7 +4,7 @@ use std::env;
 use std::path::{Path, PathBuf};
 
 use clap::{ArgGroup, Args};
-use dqlitepy::{Bootstrap, Node};
+use dqlitepy::Node;
 use dqlitepy_base::failure::{Failure, Result, file_failed};
 use dqlitepy_connect::{self as connect, Marker};
 
@@ -157,7 +157,6 @@ impl MarkerOptions {
         let node = Node::new(dqlitepy::generate_node_id(address)?, address, &dir, &[cluster])?;
         node.set_shared(false)?;
         node.set_option("require_tls", "maintenance")?;
-        node.set_bootstrap(Bootstrap::Unanimous)?;
         for (key, value) in self.node_settings() {
             let pool = marker.file(key).filter(|_| key.ends_with("_ca"));
             node.set_option(key, &pool.unwrap_or(value))?;
