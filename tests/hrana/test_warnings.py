@@ -35,6 +35,19 @@ def test_certificates_and_tokens_that_expire(own_member, tmp_path):
         assert round((member.metric(f"http_sql_{name}_expiry_timestamp_seconds") - time.time()) / 86400) == days
 
 
+def test_files_without_which_the_port_would_not_open_again(own_member, tmp_path):
+    member = own_member
+    certificate, key = certify(tmp_path / "public", host(member))
+    member.launch(f"--sql-cert={certificate}", f"--sql-key={key}").wait_for_log(" serves ")
+    wait_for_status(member, 0)
+    for files, text in ([key], key.name), ([member.dir / "clients.crt", member.dir / "readers.crt"], "neither pool"):
+        aside = [file.rename(tmp_path / f"{file.name}.aside") for file in files]
+        wait_for_status(member, 1, text)
+        for moved, file in zip(aside, files, strict=True):
+            moved.rename(file)
+        wait_for_status(member, 0)
+
+
 @pytest.mark.long
 @pytest.mark.needs("networks")
 def test_a_blocked_port_between_members(tmp_path):

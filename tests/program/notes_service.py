@@ -29,6 +29,8 @@ class Host:
         self.work, self.address, self.web = work, free_address(), free_address()
         self.dir = work / f"host{host_and_port(self.address)[1]}"
         self.log, self.process = self.dir.with_suffix(".log"), None
+        # The path by which the next start finds the directory.
+        self.path = self.dir
 
     def renew(self, files="*", authority="certs"):
         ok("certs", self.work / authority, f"{self.dir.name},{host_and_port(self.address)[0]}")
@@ -37,7 +39,7 @@ class Host:
             shutil.copy2(file, self.dir)
 
     def start(self, listed):
-        variables = {"DATA": str(self.dir), "ADDRESS": self.address, "MEMBERS": addresses(listed), "HOME": str(self.work)}
+        variables = {"DATA": str(self.path), "ADDRESS": self.address, "MEMBERS": addresses(listed), "HOME": str(self.work)}
         command = [sys.executable, "-m", "gunicorn", "notes:app", "--workers=2", f"--bind={self.web}"]
         self.process = Process(command, self.log, cwd=self.work, env=os.environ | variables, start_new_session=True).process
 
@@ -76,6 +78,8 @@ class Service:
     def __init__(self, work):
         (work / "notes.py").write_text(NOTES)
         self.work, self.hosts, self.notes = work, [], []
+        # The variables of a client with a certificate of its own, once there is one.
+        self.client = []
 
     def close(self):
         for host in self.hosts:

@@ -154,6 +154,9 @@ class Trial:
         if "Write it anew with" in advice.get("info.yaml", ""):
             shutil.copy(self.members[0].dir / "info.yaml", self.dir)
             advice, commands = self.doctor()
+        if "make the id the file's only line" in advice.get("cluster-id", ""):
+            (self.dir / "cluster-id").write_text((self.members[0].dir / "cluster-id").read_text().splitlines(True)[0])
+            advice, commands = self.doctor()
         for command in commands:
             subprocess.run(["sh", "-c", command], check=True, timeout=60)
         for path in self.dir.glob("corrupt-*"):
@@ -262,6 +265,14 @@ def test_a_lone_node_refuses_a_log_whose_end_is_lost_with_the_evidence(trial_of,
         trial.damage(case | {trial.last_segment: "missing"})
         assert run("extract", trial.dir, tmp_path / f"out{number}").returncode == 1
         assert not trial.check_lone()
+
+
+@pytest.mark.parametrize("other", ["cluster-id.copy", ".probe"])
+def test_a_lone_node_refuses_a_damaged_id(trial_of, other):
+    trial = trial_of("memory")
+    trial.damage({"cluster-id": "unreadable", other: "missing"})
+    assert not trial.check_lone()
+    assert damage.inspect(trial.dir)["cluster_id"] == damage.inspect(trial.members[0].dir)["cluster_id"]
 
 
 def test_accepting_a_lost_manifest_keeps_the_whole_log(trial_of):

@@ -43,3 +43,11 @@ pub fn resolve(path: &Path) -> io::Result<PathBuf> {
         false => fs::canonicalize(path),
     }
 }
+
+/// Where `is_volatile` finds a folder, for messages.
+pub const VOLATILE: &str = "tmpfs or a container's own file system, so a reboot or a new container loses it";
+
+/// Returns true if the `f_type` of `statfs` is that of tmpfs, ramfs or overlayfs.
+pub fn is_volatile(file_system: impl Into<i128>) -> bool {
+    [0x0102_1994, 0x8584_58f6, 0x794c_7630].contains(&file_system.into())
+}

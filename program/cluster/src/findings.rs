@@ -23,14 +23,12 @@ enum Rule {
     Should,
 }
 
-/// The keys in the program's notes that have to agree. Any other key should. A node reports the rules for its own settings, but
-/// not before 0.9, so `voters` and `standbys` are here too. Only the members that have a key are compared.
-const SETTINGS: [(&str, Rule); 9] = [
+/// The keys in the program's notes that have to agree. Any other key should. A node reports the rules for its own settings.
+/// Only the members that have a key are compared.
+const SETTINGS: [(&str, Rule); 7] = [
     ("files", Rule::Must),
     ("except", Rule::Must),
     ("keep-deleted", Rule::Must),
-    ("voters", Rule::Must),
-    ("standbys", Rule::Must),
     ("folder-variables", Rule::Must),
     ("folder-argument", Rule::Must),
     ("backup-keep", Rule::MustForStore),
@@ -183,6 +181,19 @@ fn difference(hosts: &[Host<'_>], key: &str, rule: Rule) -> Option<Finding> {
             Vec::from_iter(hosts.iter().map(|it| it.0)).join(" and ")
         )
     });
+    // A client of one member is refused by another if their pools have no authority in common.
+    let is_in_all = |mark| groups.iter().all(|(marks, _)| marks.split(',').any(|it| it == mark));
+    if key.ends_with(".crt") {
+        return Some(Finding {
+            is_fault: !groups[0].0.split(',').any(is_in_all),
+            text: format!(
+                "the authorities in {} differ: {}",
+                key.escape_debug(),
+                Vec::from_iter(parts).join(", but ")
+            ),
+            remedy: "give all members the same file or secret, or a new leader will refuse some clients".to_owned(),
+        });
+    }
     let (subject, change) = match key {
         "folder-variables" => ("the variables that name the folder differ".to_owned(), "variables"),
         "folder-argument" => ("the program's arguments differ".to_owned(), "program and folder"),

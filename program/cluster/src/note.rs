@@ -25,6 +25,9 @@ pub struct Note {
     pub uses_folder: bool,
     /// The file of `--tls-secret` has become unusable since the start.
     pub has_bad_secret: bool,
+    /// Why another file or path of the command would make the next start fail.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) start_problem: Option<String>,
     /// The name of the systemd unit.
     pub unit: Option<String>,
     /// The address to which other members forward SQL over HTTP. ":PORT" means the node's host.
@@ -56,6 +59,7 @@ pub struct BackupState {
     pub has_conflict: bool,
     /// The store has data of an earlier cluster that this one may lack.
     pub has_left_data: bool,
+    pub has_volatile_store: bool,
 }
 
 impl Note {
@@ -66,6 +70,10 @@ impl Note {
     /// Sets a value that may hold a secret.
     pub fn set_hidden(&mut self, key: &str, value: &str) {
         self.set(key, format!("{HIDDEN} {:04x}", digest(value)));
+    }
+
+    pub fn set_start_problem(&mut self, problem: Option<&str>) {
+        self.start_problem = problem.map(shortened);
     }
 
     pub fn set_outside(&mut self, paths: &[String]) {

@@ -9,6 +9,8 @@
 
 use std::collections::BTreeSet;
 
+use dqlitepy_connect::{VOLATILE, host};
+
 use super::expiry::{EXPIRY_REMEDY, ending};
 use super::findings::Finding;
 use super::survey::{Member, Survey, leader_of};
@@ -21,29 +23,71 @@ pub fn hazards(survey: &Survey) -> Vec<Finding> {
     let mut found = Vec::new();
     if let Some(leader) = leader_of(&survey.members) {
         found.extend(missing_voters(&survey.members, leader));
+        found.extend(shared_host(&survey.members, leader));
         found.extend(survey.outsiders.iter().filter_map(|it| outsider(it, survey)));
     }
     for member in &survey.members {
         found.extend(failing_start(member));
+        found.extend(missing_list(member).filter(|_| survey.members.len() > 1));
         found.extend(ending(member).map(|text| fault(format!("the certificate of {text}"), EXPIRY_REMEDY)));
     }
     found.extend(volatile(&survey.members));
     found
 }
 
-/// Tests and caches use tmpfs on purpose.
-fn volatile(members: &[Member]) -> Option<Finding> {
-    let on_tmpfs = members
-        .iter()
-        .filter(|it| it.setup().is_some_and(|setup| setup.volatile));
-    let addresses = Vec::from_iter(on_tmpfs.map(|it| it.address.as_str()));
-    (!addresses.is_empty()).then(|| Finding {
-        is_fault: false,
+/// Tests and caches use such file systems on purpose.
+fn volatile(members: &[Member]) -> impl Iterator<Item = Finding> {
+    let warn = |what: &str, has: fn(&Member) -> Option<bool>, remedy: &str| {
+        let found = members.iter().filter(|it| has(it) == Some(true));
+        let addresses = Vec::from_iter(found.map(|it| it.address.as_str()));
+        (!addresses.is_empty()).then(|| Finding {
+            is_fault: false,
+            text: format!("the {what} of {} is on {VOLATILE}", addresses.join(" and ")),
+            remedy: remedy.to_owned(),
+        })
+    };
+    let data = warn(
+        "data",
+        |it| Some(it.setup()?.volatile),
+        "stop one member at a time, and move its data directory to a disk or a volume",
+    );
+    let store = warn(
+        "backup store",
+        |it| Some(it.note()?.backup.as_ref()?.has_volatile_store),
+        "use a folder on a disk or a volume, or a bucket",
+    );
+    data.into_iter().chain(store)
+}
+
+/// Reports the states that the leader's assignment of roles is about to end.
+fn shared_host(members: &[Member], leader: &Member) -> Option<Finding> {
+    let place = |it: &'_ Member| Some((it.answer.as_ref()?.failure_domain, host(&it.address).to_owned()));
+    let voters_at = |at: &_| {
+        Vec::from_iter(
+            members
+                .iter()
+                .filter(|it| it.is_voter() && place(it).as_ref() == Some(at)),
+        )
+    };
+    let (crowd, idle) = members.iter().filter_map(place).find_map(|at| {
+        let is_idle = |it: &&Member| place(it).is_some_and(|other| other.0 == at.0 && voters_at(&other).is_empty());
+        Some(voters_at(&at))
+            .filter(|it| it.len() > 1)
+            .zip(members.iter().find(is_idle))
+    })?;
+    let crowd = Vec::from_iter(crowd.iter().map(|it| it.address.as_str())).join(" and ");
+    let version = leader.answer.as_ref()?.version.as_deref();
+    Some(Finding {
+        // go-dqlite and 0.9 never move the vote, and an upgrade member by member waits for the check.
+        is_fault: version.is_some_and(|it| !it.starts_with("0.9.")),
         text: format!(
-            "the data of {} is on tmpfs, so a reboot loses it",
-            addresses.join(" and ")
+            "the voters {crowd} share a host, while that of {} has no voter",
+            idle.address
         ),
-        remedy: "stop one member at a time, and move its data directory to a disk".to_owned(),
+        remedy:
+            "wait until the leader has moved a vote. With a leader before 0.10 or of go-dqlite, give each host its own \
+                 --failure-domain"
+                .to_owned(),
     })
 }
 
@@ -76,7 +120,7 @@ fn missing_voters(members: &[Member], leader: &Member) -> Option<Finding> {
             "start or replace the unreachable members (docs/operating/clusters.md)",
         ));
     }
-    // In a pair the operator chooses the voters, unless `voters` is 2. One from go-dqlite or 0.2 has a stand-by.
+    // In a pair the operator chooses the voters, unless `voters` is 2. One from go-dqlite has a stand-by.
     let has_copy_by_choice = |it: &Member| !it.is_spare() && it.setup().is_none_or(|setup| setup.voters > 2);
     if wanted == 2 && members.len() == 2 && members.iter().all(has_copy_by_choice) {
         return Some(Finding {
@@ -137,9 +181,21 @@ pub(super) fn removed(address: &str, survey: &Survey) -> Option<Finding> {
     })
 }
 
+/// With an empty directory, such a member would found a second cluster.
+fn missing_list(member: &Member) -> Option<Finding> {
+    let address = &member.address;
+    member.setup()?.cluster.iter().all(|it| it == address).then(|| {
+        fault(
+            format!("{address} lists no other member, so it would not find them after the loss of its disk"),
+            "set `cluster` (--cluster) to the addresses of all members there, and restart it",
+        )
+    })
+}
+
 fn failing_start(member: &Member) -> Option<Finding> {
     let (address, setup) = (&member.address, member.setup()?);
-    match &setup.problem {
+    let of_program = || member.note()?.start_problem.as_ref();
+    match setup.problem.as_ref().or_else(of_program) {
         Some(problem) => Some(fault(
             format!("{address} could not start again safely: {problem}"),
             &format!(

@@ -20,6 +20,7 @@ pub use addresses::{connection, own_address, prepare};
 pub use arguments::{Cluster, Confirm, Connect};
 pub use authority::{CERTIFICATE, KEY};
 pub use certificate::set_tls;
+pub use dqlitepy_common::{address::host, directory::VOLATILE};
 pub use marker::Marker;
 pub use paths::Paths;
 pub use publisher::following_identity;

@@ -113,6 +113,13 @@ impl SqlServer {
         }
     }
 
+    /// Says why `SqlPort::bind` would refuse the present files. May block on disk I/O.
+    pub fn start_problem(&self) -> Option<String> {
+        let certificates = &self.front.certificates;
+        let of_pools = || Some(Verifier::new(certificates).err()?.message);
+        certificates.public_problem().or_else(of_pools)
+    }
+
     pub fn metrics(&self) -> String {
         let Backend { pool, budget, .. } = &self.front.backend;
         metrics::text(

@@ -88,6 +88,10 @@ impl Certificates {
         self.public.as_ref().map(|it| Arc::clone(&it.get().0))
     }
 
+    pub(crate) fn public_problem(&self) -> Option<String> {
+        self.public.as_ref()?.problem()
+    }
+
     pub(crate) fn public_expiry(&self) -> Option<u64> {
         self.public.as_ref().map(|it| it.get().1)
     }

@@ -60,7 +60,7 @@ pub struct NodeOptions {
     #[arg(long, value_name = "KEY", env = "DQLITEPY_BACKUP_RECIPIENT", help_heading = "Backup")]
     #[arg(value_delimiter = ',', requires = "backup")]
     backup_recipient: Vec<String>,
-    /// If this start founds the cluster, fill it with the newest backups in this store
+    /// If this start founds the cluster, fill it with the newest backups in this store. A new store needs `backup --create`
     #[arg(long, value_name = "STORE", env = "DQLITEPY_RESTORE_FROM", help_heading = "Backup")]
     restore_from: Option<String>,
     /// With --restore-from, restore the last state at or before this time, such as 2026-01-31T12:00:00Z [default: the newest]
@@ -94,6 +94,9 @@ pub struct NodeOptions {
     )]
     #[arg(value_parser = parse_duration)]
     wait_for_predecessor: Option<Duration>,
+    /// The node's program has `--files`, so a restore should bring them.
+    #[arg(skip)]
+    pub needs_files: bool,
 }
 
 impl NodeOptions {
@@ -129,6 +132,19 @@ impl NodeOptions {
             .map(Into::into)
             .collect()
     }
+
+    /// Replaces those of `local_paths` for which `other` returns a path.
+    pub fn replace_local_paths(&mut self, other: impl Fn(&Path) -> Option<String>) {
+        let other = |name: &str| other(name.as_ref()).filter(|_| !name.contains("://"));
+        for store in [&mut self.backup, &mut self.restore_from] {
+            *store = store.as_deref().and_then(other).or(store.take());
+        }
+        let identity = self.restore_identity.as_ref().map(Secret::expose);
+        // The option may have the key itself.
+        if let Some(path) = identity.filter(|it| Path::new(it).exists()).and_then(other) {
+            self.restore_identity = Some(path.into());
+        }
+    }
 }
 
 /// The backup work of one node.
@@ -139,6 +155,7 @@ pub(crate) struct NodeBackup {
     /// `--backup` and `--restore-from` name the same store.
     continues_store: bool,
     job: Option<Arc<Job>>,
+    needs_files: bool,
     /// `--cluster` names no other member.
     lists_only_itself: bool,
     wait_for_predecessor: Option<Duration>,
@@ -180,6 +197,7 @@ impl NodeBackup {
             address: address.to_owned(),
             job: job.map(Arc::new),
             first_start,
+            needs_files: options.needs_files,
             lists_only_itself: cluster.split(',').all(|member| ["", address].contains(&member.trim())),
             wait_for_predecessor: options.wait_for_predecessor,
             has_signal: Arc::default(),
@@ -203,6 +221,10 @@ impl NodeBackup {
     /// Returns a function that adds the backup's state to the note. The wait for the other members before this call is no delay.
     pub(crate) fn note_source(&self) -> impl Fn(&mut Note) + Send + Sync + use<> {
         let (metrics, began) = (self.job.as_ref().map(|job| Arc::clone(&job.metrics)), Instant::now());
+        let has_volatile_store = self
+            .job
+            .as_ref()
+            .is_some_and(|job| store::is_volatile(&*job.target.store));
         move |note| {
             note.backup = metrics.as_ref().map(|it| BackupState {
                 age_seconds: it.confirmed().map_or(began.elapsed(), |at| at.elapsed()).as_secs(),
@@ -210,6 +232,7 @@ impl NodeBackup {
                 has_failed: it.has_failed(),
                 has_conflict: it.has_conflict(),
                 has_left_data: it.has_left_data(),
+                has_volatile_store,
             });
         }
     }
@@ -276,6 +299,7 @@ impl NodeBackup {
                 has_founded: node.status()?.founded,
                 directory: Path::new(&self.directory),
                 continuation: self.continuation(),
+                needs_files: self.needs_files,
                 proceed: &proceed,
             });
             if is_stopping() {

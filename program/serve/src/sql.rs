@@ -38,9 +38,10 @@ pub(super) fn listen(port: SqlPort, options: &Serve, server: &Server<'_>) -> Res
     let sql = Arc::new(port.listen(&server.node, &options.directory, memory_limit)?);
     let (measured, noted) = (Arc::clone(&sql), Arc::clone(&sql));
     server.service.add_metrics(move || measured.metrics());
-    server
-        .service
-        .add_note_source(move |note| note.sql_state = Some(noted.state()));
+    server.service.add_note_source(move |note| {
+        note.sql_state = Some(noted.state());
+        note.set_start_problem(noted.start_problem().as_deref());
+    });
     Ok(sql)
 }
 

@@ -8,6 +8,7 @@ use dqlitepy_os::unnamed_file;
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 use rustix::io::Errno;
 
+use super::cluster_identity;
 use super::files::{self, CLUSTER_ID, INFO, LOCK};
 use super::reading::Reading;
 use crate::engine::doubt_files;
@@ -18,8 +19,9 @@ use crate::pages::PAGE_SIZE;
 use crate::raft_log::manifest::MANIFEST;
 use crate::raft_log::names::{Kind, MARK, PAGES, kind_of};
 
-/// Fails if the next start would fail, lose data, or keep the member from voting.
-pub(crate) fn start(dir: &Path) -> Result<()> {
+/// Fails if the next start would fail, lose data, or keep the member from voting. Calls `restore_identity` once the log is
+/// found intact.
+pub(crate) fn start(dir: &Path, restore_identity: impl FnOnce() -> Result<()>) -> Result<()> {
     let failed = |what: &dyn std::fmt::Display| Error::internal(format!("{}: {what}", dir.display()));
     let names = files::list(dir)?;
     check_rights(dir, &names)?;
@@ -41,9 +43,11 @@ pub(crate) fn start(dir: &Path) -> Result<()> {
         // After `chmod -R 600` the folder can be listed, but not entered.
         std::fs::metadata(dir.join(MARK).join(".")).map_err(|error| failed(&format!("{MARK}: {error}")))?;
     }
+    restore_identity()?;
     files::load_info(dir)?.ok_or_else(|| failed(&format!("{INFO} is missing")))?;
     files::load_join(dir)?;
     files::read_checked(dir, CLUSTER_ID)?;
+    cluster_identity::damage(dir).map_or(Ok(()), |it| Err(cluster_identity::refusal(dir, &it)))?;
     match log.pages.get().and_then(Weak::upgrade) {
         Some(pages) if pages.check_page_file().is_err() => Err(failed(&format!(
             "{PAGES} is missing or cut off. If this lasts, back up the databases, and then give the member an empty directory"
@@ -113,8 +117,6 @@ pub(crate) fn write(dir: &Path) -> Result<()> {
         .map_err(|error| Error::internal(format!("writing a test file in {}: {error}", dir.display())))
 }
 
-/// Returns true if the directory is on tmpfs or ramfs.
 pub(crate) fn is_volatile(dir: &Path) -> bool {
-    const IN_MEMORY: [i128; 2] = [0x0102_1994, 0x8584_58f6];
-    rustix::fs::statfs(dir).is_ok_and(|found| IN_MEMORY.contains(&found.f_type.into()))
+    rustix::fs::statfs(dir).is_ok_and(|found| dqlitepy_common::directory::is_volatile(found.f_type))
 }

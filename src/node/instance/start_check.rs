@@ -8,10 +8,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use dqlitepy_common::directory::resolve;
 use parking_lot::Mutex;
 
+use super::Instance;
+use crate::engine::extensions::{Extension, Extensions};
 use crate::error::{Error, Result};
-use crate::listener::Private;
 use crate::net::{self, Address};
 use crate::node::config::{Config, Pools};
 use crate::node::directory::{rehearsal, tls_settings};
@@ -28,10 +30,12 @@ pub(super) struct StartCheck {
     voters: u64,
     cluster: Vec<String>,
     settings: Vec<SharedSetting>,
+    /// The directory, and the path by which a start looks for it.
     dir: PathBuf,
+    path: PathBuf,
+    extensions: Extensions,
     tls: Option<Arc<Tls>>,
     is_volatile: bool,
-    had_private_key: bool,
     /// The checks without and with a test write. Backups and status pages ask often, and must not keep an idle disk busy.
     checks: [Check; 2],
 }
@@ -50,8 +54,9 @@ impl StartCheck {
             cluster: config.cluster.iter().map(ToString::to_string).collect(),
             settings: config.shared_settings(),
             is_volatile: rehearsal::is_volatile(&dir),
-            had_private_key: matches!(Private::read_key(&dir), Ok(Some(_))),
             dir,
+            path: config.dir.clone(),
+            extensions: config.options.extensions.clone(),
             tls: config.tls.clone(),
             checks: Default::default(),
         })
@@ -67,8 +72,18 @@ impl StartCheck {
                 check.is_running.store(false, Ordering::Release);
             }
         }
+        let pools = self
+            .tls
+            .iter()
+            .flat_map(|tls| tls.shared_pools())
+            .map(|(key, value)| SharedSetting {
+                key: key.to_owned(),
+                value,
+                // While an authority is being replaced, it suffices that the members have one in common.
+                must_agree: false,
+            });
         Setup {
-            settings: self.settings.clone(),
+            settings: self.settings.iter().cloned().chain(pools).collect(),
             is_volatile: self.is_volatile,
             voters: self.voters,
             cluster: self.cluster.clone(),
@@ -80,25 +95,33 @@ impl StartCheck {
 
     fn run(&self, others: Vec<Address>, writes: bool) {
         let (began, check) = (Instant::now(), &self.checks[usize::from(writes)]);
-        let checked = rehearsal::start(&self.dir)
-            .and_then(|()| self.check_access())
+        let checked = self
+            .check_node()
+            .and_then(|()| self.extensions.all.iter().try_for_each(Extension::check_file))
             .and_then(|()| self.check_certificates(others))
             .and_then(|()| if writes { rehearsal::write(&self.dir) } else { Ok(()) });
         *check.last.lock() = (Some(began), checked.err().map(|it| it.message().to_owned()));
         check.is_running.store(false, Ordering::Release);
     }
 
-    /// The next start must not admit those whom the node refuses now.
-    fn check_access(&self) -> Result<()> {
-        if Private::read_key(&self.dir)?.is_none() && self.had_private_key {
+    fn check_node(&self) -> Result<()> {
+        // None while the node is starting. The node must be able to end while this thread waits for a disk.
+        let node = Instance::running_on(&self.dir)
+            .map(|it| (Arc::clone(&it.callbacks), it.storage().map(|it| it.budget.figures())));
+        let (callbacks, memory) = node.unzip();
+        rehearsal::start(&self.dir, || callbacks.map_or(Ok(()), |it| it.restore_identity()))?;
+        if resolve(&self.path).ok().as_ref() != Some(&self.dir) {
+            let (path, dir) = (self.path.display(), self.dir.display());
             return Err(Error::internal(format!(
-                "{}: private.key is missing, so the next start would serve every user of this host. Give `dqlitepy run` \
-                 the option --private for that start",
-                self.dir.display()
+                "{path} no longer leads to the data directory {dir}; restore that link"
             )));
         }
-        match &self.tls {
-            Some(tls) if !tls.accepts_plain() => tls_settings::restore_mark(&self.dir),
+        match memory.flatten().and_then(|it| Some((it.data, it.capacity?))) {
+            Some((data, capacity)) if data > capacity => Err(Error::internal(format!(
+                "its memory limit allows {} MiB of databases, but they have {} MiB; raise the limit, or use file mode",
+                capacity >> 20,
+                data.div_ceil(1 << 20)
+            ))),
             _ => Ok(()),
         }
     }
@@ -106,8 +129,12 @@ impl StartCheck {
     fn check_certificates(&self, others: Vec<Address>) -> Result<()> {
         match &self.tls {
             Some(tls) => tls.check_files().and_then(|()| check_trust(tls, others)),
-            // The next start uses a certificate that was put there since.
-            None => tls_settings::of_directory(&self.dir, &Pools::default()).map(drop),
+            None if tls_settings::of_directory(&self.dir, &Pools::default())?.is_none() => Ok(()),
+            None => Err(Error::internal(format!(
+                "{} has a certificate that the node does not use yet, and the next start would refuse members and clients without \
+                 TLS. What to do: follow \"Moving a cluster to TLS\" in docs/operating/security.md",
+                self.dir.display()
+            ))),
         }
     }
 }

@@ -45,6 +45,7 @@ impl LogWatch {
                     ));
                 }
                 let _ = rehearsal::restore_records(dir, &log);
+                let _ = peers.node.callbacks().restore_identity();
             }
             _ => {}
         }

@@ -17,10 +17,10 @@ use crate::client::Role;
 use crate::engine::store::files::{PAGES, has_pages};
 use crate::error::{Error, Result};
 use crate::log;
-use crate::node::config::Config;
-use crate::node::directory::doubt;
+use crate::node::config::{Config, Goal};
 use crate::node::directory::files::{self, DirectoryLock, Entry, Join};
 use crate::node::directory::inspect::{self, Damage, Prefix};
+use crate::node::directory::{cluster_identity, doubt};
 use crate::raft_log::manifest::{EVIDENCE, VOTE_FILES};
 
 /// Restores info.yaml and the other small files from their checksummed copies where they differ. Returns a warning if any file
@@ -50,6 +50,10 @@ pub(crate) fn before_start(config: &Config) -> Result<Vec<String>> {
     let resets = matches!(files::load_join(&config.dir), Ok(Some(Join::Reset)));
     if !config.dir.is_dir() || resets {
         return Ok(Vec::new());
+    }
+    // A recovery announces that it changes the id.
+    if let Some(damage) = cluster_identity::damage(&config.dir).filter(|it| it.severe && config.goal != Goal::Recover) {
+        return Err(cluster_identity::refusal(&config.dir, &damage));
     }
     super::short_names::migrate(&config.dir)?;
     // A repair may set the manifest aside, which is the evidence.

@@ -1,11 +1,12 @@
 //! Holds the current certificates of a node or client, and reloads them when their files change.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use dqlitepy_trust::Rights;
-use dqlitepy_trust::certificate::{common_name, now};
+use dqlitepy_trust::certificate::{Facts, common_name, now};
 use parking_lot::{Mutex, RwLock};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, ServerConnection};
@@ -380,6 +381,32 @@ impl Tls {
     /// Returns the ids of the secrets behind the certificates, beginning with the one in use.
     pub fn secret_ids(&self) -> Vec<String> {
         self.current().identity.secret_ids.clone()
+    }
+
+    /// Describes each pool of clients by short digests of its authorities' keys, which stay the same when they are renewed.
+    pub fn shared_pools(&self) -> [(&'static str, String); 3] {
+        /// More would not fit into a `Setup`.
+        const MOST: usize = 6;
+        let mark = |key: &[u8]| {
+            format!(
+                "{:08x}",
+                key.iter().fold(0_u32, |sum, it| sum.wrapping_mul(31) ^ u32::from(*it))
+            )
+        };
+        let current = self.current();
+        let pools = [
+            ("admins.crt", Rights::Administrator),
+            ("clients.crt", Rights::Client),
+            ("readers.crt", Rights::Reader),
+        ];
+        pools.map(|(name, rights)| {
+            let pool = current.others.iter().filter(|it| it.0 == rights).flat_map(|it| &it.1);
+            let marks = BTreeSet::from_iter(pool.filter_map(|it| Some(mark(&Facts::read(it)?.key))));
+            match marks.is_empty() {
+                true => (name, "none".to_owned()),
+                false => (name, Vec::from_iter(marks.into_iter().take(MOST)).join(",")),
+            }
+        })
     }
 
     /// Remembers when the certificate of an admitted client expires.

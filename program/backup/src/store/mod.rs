@@ -10,6 +10,7 @@ use std::path::Path;
 use std::thread;
 
 use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_common::directory;
 
 pub use interface::{Listing, PARALLEL, Store, Upload};
 use name::Location;
@@ -24,8 +25,19 @@ pub fn open(name: &str, create: bool) -> Result<Box<dyn Store>> {
     })
 }
 
-/// Returns a warning if the store is a folder in a node's data directory.
+/// Returns true if the store is a folder on a file system that will not last.
+pub fn is_volatile(store: &dyn Store) -> bool {
+    rustix::fs::statfs(store.name()).is_ok_and(|found| directory::is_volatile(found.f_type))
+}
+
+/// Returns a warning if the store is a folder in a node's data directory, or will not last.
 pub fn location_warning(store: &dyn Store) -> Option<String> {
+    if is_volatile(store) {
+        let (name, place) = (store.name(), directory::VOLATILE);
+        return Some(format!(
+            "the store {name} is on {place}. What to do: use a folder on a disk or a volume, or a bucket"
+        ));
+    }
     let folder = Path::new(store.name()).canonicalize().ok()?;
     let directory = folder.ancestors().find(|folder| folder.join("info.yaml").is_file())?;
     Some(format!(

@@ -48,6 +48,12 @@ impl<T, const N: usize> Watched<T, N> {
         Arc::clone(&lock(&self.value))
     }
 
+    /// Reads the files, and says why they are unusable if they have changed.
+    pub(super) fn problem(&self) -> Option<String> {
+        let seen = self.sources.each_ref().map(|it| read(it));
+        (seen != lock(&self.progress).used).then(|| (self.parse)(&seen).err())?
+    }
+
     /// Returns whether the value has changed.
     pub(super) fn reload(&self) -> bool {
         let (mut progress, seen) = (lock(&self.progress), self.sources.each_ref().map(|it| read(it)));

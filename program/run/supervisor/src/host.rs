@@ -4,7 +4,7 @@ use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::DirBuilderExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -41,6 +41,7 @@ pub(super) fn run(mut options: Run) -> std::result::Result<i32, Exit> {
     let parts = (!options.mount).then(Parts::find).transpose()?;
     let mut rule = create_folders(&options)?;
     let selection = files::select(&options, &rule)?;
+    options.node.backup.needs_files = !options.files.is_empty();
     // Jobs keep attaching to a predecessor for as long as this process waits for it.
     let mark = match attach::is_served(&rule.directory) {
         true => None,
@@ -50,7 +51,9 @@ pub(super) fn run(mut options: Run) -> std::result::Result<i32, Exit> {
     check_bind(&options, &rule.directory)?;
     let has = |name| rule.directory.join(name).exists();
     let has_address = has("info.yaml");
-    privacy::decide(&options, &rule.directory, !has_address)?;
+    if options.private && options.node.require_tls == Some(false) {
+        return Err(Failure::new("--private contradicts --require-tls no. What to do: leave out one of them").into());
+    }
     // A program that had a file expects no memory limit. A directory of dqlite's C library has only raft's files.
     if !has_address && !has("metadata1") {
         options.node.storage.get_or_insert(StorageMode::File);
@@ -66,12 +69,16 @@ pub(super) fn run(mut options: Run) -> std::result::Result<i32, Exit> {
             clients. It cannot see the program's SELECTs and other statements, which run in the program's own process";
         log::info!("{text}");
     }
+    let links = links_to_folders(&options, &rule);
     if options.mount {
         mount::go_beneath(&mut options, &mut rule)?;
     }
     let directory = utf8(&rule.directory)?.to_owned();
     let mut server = Server::new(&directory, &options.node)?;
     settings::publish(&server, &options, &rule.shown)?;
+    server
+        .service
+        .add_note_source(move |note| note.set_start_problem(lost_link(&links).as_deref()));
     server.patience = REFUSED_FOR;
     server.has_balancer = options.instance.is_supervised();
     let service = Arc::clone(&server.service);
@@ -260,7 +267,7 @@ fn prepare(
         files: dqlitepy_folder::Patterns::new("--files", &rule.shown, &options.files)?,
         extension: [
             extension_settings(options, &rule.directory, listed)?,
-            privacy::extension_setting(&rule.directory, &server.address),
+            privacy::extension_setting(options, &rule.directory, &server.address),
         ]
         .concat(),
     };
@@ -296,11 +303,38 @@ fn create_folders(options: &Run) -> Result<Rule> {
     Rule::new(root, &directory, &options.except)?.with_files(&options.files)
 }
 
+/// Returns the given paths of the folder and the data directory, each with the place to which it leads. The node gets only the
+/// places, so its own check does not see the links.
+fn links_to_folders(options: &Run, rule: &Rule) -> Vec<(PathBuf, PathBuf)> {
+    let root = options.databases.clone().unwrap_or_default();
+    let directory = options.dir.clone().unwrap_or_else(|| root.join(DEFAULT_DIRECTORY));
+    let is_root = |it: &Path| it.canonicalize().is_ok_and(|it| it == rule.root);
+    [(root, &rule.root), (directory, &rule.directory)]
+        .into_iter()
+        .filter_map(|(path, place)| Some((std::path::absolute(path).ok()?, place.clone())))
+        // The mount hides what is beneath it.
+        .filter(|(path, place)| path != place && !(options.mount && path.ancestors().skip(1).any(is_root)))
+        .collect()
+}
+
+fn lost_link(links: &[(PathBuf, PathBuf)]) -> Option<String> {
+    let (path, place) = links
+        .iter()
+        .find(|(path, place)| path.canonicalize().ok().as_ref() != Some(place))?;
+    Some(format!(
+        "{} no longer leads to {}; restore that link",
+        path.display(),
+        place.display()
+    ))
+}
+
 /// The image sets `DQLITEPY_BIND`, which must not open a lone program's databases to the network.
 fn keep_on_loopback(options: &mut Run, directory: &Path) {
     let node = &mut options.node;
     let is_wildcard = |bind: &mut String| bind.parse::<SocketAddr>().is_ok_and(|at| at.ip().is_unspecified());
-    let is_local = !directory.join("info.yaml").exists() || directory.join(privacy::FILE).exists();
+    let known = dqlitepy::directory_addresses(directory.join("info.yaml")).unwrap_or_default();
+    let is_own_choice = |at: SocketAddr| at.ip().is_loopback() && PORTS.contains(&at.port());
+    let is_local = known.iter().all(|it| it.parse().is_ok_and(is_own_choice));
     if is_local && node.address.is_none() && node.cluster.is_empty() && node.bind.take_if(is_wildcard).is_some() {
         log::info!("the node listens only on loopback: a --bind to all interfaces needs --address");
     }

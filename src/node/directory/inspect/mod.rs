@@ -263,6 +263,7 @@ fn read(dir: &Path, running: bool, reading: Reading) -> Result<Option<Directory>
             advice,
             ..Problem::damage(files::REPLACED, &reason).about(Subject::Replaced)
         }));
+    directory.problems.extend(cluster_identity::damage(dir));
     let own_id = directory.node.as_ref().map_or(0, |me| me.id);
     let in_doubt = doubt::describe(dir, own_id, &directory.members).map(|what| Problem {
         severe: false,

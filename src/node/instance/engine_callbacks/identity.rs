@@ -16,18 +16,22 @@ use crate::node::start::Plan;
 const ASK_PEER: Duration = Duration::from_millis(200);
 
 impl EngineCallbacks {
+    /// Returns a connector for `dial_member`, which needs no running node.
+    pub(super) fn member_connector(&self) -> Connector {
+        let connector = Connector::new(None, Vec::new()).secured(self.tls.clone());
+        connector.of_cluster(self.identity.id())
+    }
+
     /// Returns true if the node at `address`, which opens a raft or heartbeat connection, belongs to another cluster or runs an
     /// incompatible release. `cluster` is the short id in its request.
     pub(crate) fn is_foreign_peer(&self, address: &str, cluster: Option<u64>) -> bool {
-        let own = self.identity.id();
         match cluster {
-            Some(its) => its != 0 && own.is_some_and(|own| own.short() != its),
+            Some(its) => its != 0 && self.identity.id().is_some_and(|own| own.short() != its),
             // Such software never asks back, so two listeners cannot wait for each other.
-            None => (Connector::new(None, Vec::new())
-                .secured(self.tls.clone())
-                .of_cluster(own))
-            .dial_member(address, Instant::now() + ASK_PEER)
-            .is_err_and(|error| error.kind() == Kind::Misuse),
+            None => self
+                .member_connector()
+                .dial_member(address, Instant::now() + ASK_PEER)
+                .is_err_and(|error| error.kind() == Kind::Misuse),
         }
     }
 

@@ -11,9 +11,12 @@
 //! * Offline members are never promoted. The leader is never demoted, and always counts as online.
 //! * The leader is included when counting the voters in a failure domain. Otherwise a voter that was promoted to cover a new
 //!   domain could be demoted next, in an endless loop.
+//! * Within a failure domain, members on different hosts are preferred. go-dqlite does not undo that.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::BTreeSet;
+
+use dqlitepy_common::address::host;
 
 use crate::wire::Role;
 
@@ -77,9 +80,9 @@ pub(crate) fn assume_with(targets: Targets, peers: &[Peer], me: u64) -> Option<C
     if !alone || targets.voters < 3 || assume(targets, peers, me) != Some(Role::Voter) {
         return None;
     }
-    let voters = peers.iter().filter(|peer| peer.id == me || votes(peer));
+    let voters = Vec::from_iter(peers.iter().filter(|peer| peer.id == me || votes(peer)));
     let others = reserves(peers).into_iter().filter(|peer| peer.id != me).collect();
-    promote(Role::Voter, others, &domains(voters))
+    promote(Role::Voter, others, &voters)
 }
 
 /// Returns one role change that brings the cluster nearer to `targets`, the wanted numbers of voters and stand-bys (non-voting
@@ -97,7 +100,7 @@ pub(crate) fn adjust(targets: Targets, peers: &[Peer], leader: u64) -> Option<Ch
     }
     let left = voters.len() - 1;
     match voters.len().cmp(&targets.voters.max(1)) {
-        Ordering::Less => return promote(Role::Voter, reserves(peers), &domains(voters)),
+        Ordering::Less => return promote(Role::Voter, reserves(peers), &voters),
         Ordering::Greater if is_majority(left, left + lost_voters.len()) => {
             return thin_out(&voters, leader);
         }
@@ -106,9 +109,12 @@ pub(crate) fn adjust(targets: Targets, peers: &[Peer], leader: u64) -> Option<Ch
     if !lost_voters.is_empty() {
         return demote(lost_voters);
     }
+    if let Some(change) = separate(peers, &voters) {
+        return Some(change);
+    }
     let (standbys, lost_standbys): (Vec<&Peer>, Vec<&Peer>) = with_role(peers, Role::StandBy).partition(there);
     match standbys.len().cmp(&targets.standbys) {
-        Ordering::Less => promote(Role::StandBy, online(peers, Role::Spare).collect(), &domains(standbys)),
+        Ordering::Less => promote(Role::StandBy, online(peers, Role::Spare).collect(), &standbys),
         Ordering::Greater => demote(standbys),
         Ordering::Equal => demote(lost_standbys),
     }
@@ -136,8 +142,8 @@ pub(crate) fn successors(peers: &[Peer], me: u64) -> Option<Change> {
         Role::StandBy => online(peers, Role::Spare).collect(),
         Role::Spare => return None,
     };
-    let equals = online(peers, role).filter(|peer| peer.id != me);
-    promote(role, candidates, &domains(equals))
+    let equals = Vec::from_iter(online(peers, role).filter(|peer| peer.id != me));
+    promote(role, candidates, &equals)
 }
 
 /// Returns true if the voter `me` must be demoted before it stops, so that the cluster keeps a quorum. That is the case if the
@@ -183,27 +189,42 @@ fn spread(peers: &[Peer], voters: &[&Peer]) -> Option<Change> {
         .into_iter()
         .filter(|peer| unused.contains(&peer.failure_domain))
         .collect();
-    promote(Role::Voter, candidates, &used)
+    promote(Role::Voter, candidates, voters)
 }
 
-/// Returns the demotion of one voter other than the leader. It prefers the failure domain with the most voters, then the highest
-/// weight.
+/// Returns a promotion on a host without a voter, if another host of its failure domain has several. A later change demotes the
+/// surplus voter.
+fn separate(peers: &[Peer], voters: &[&Peer]) -> Option<Change> {
+    let crowded = domains(voters.iter().copied().filter(|peer| crowd(peer, voters).1 > 1));
+    let mut candidates = reserves(peers);
+    candidates.retain(|peer| crowded.contains(&peer.failure_domain) && crowd(peer, voters).1 == 0);
+    promote(Role::Voter, candidates, voters)
+}
+
+/// Returns how many of `group` are in the failure domain of `peer`, and how many of those on its host.
+fn crowd(peer: &Peer, group: &[&Peer]) -> (usize, usize) {
+    let near = group.iter().filter(|it| it.failure_domain == peer.failure_domain);
+    (
+        near.clone().count(),
+        near.filter(|it| host(&it.address) == host(&peer.address)).count(),
+    )
+}
+
+/// Returns the demotion of one voter other than the leader. It prefers the failure domain with the most voters, then the host with
+/// the most, then the highest weight.
 fn thin_out(voters: &[&Peer], leader: u64) -> Option<Change> {
-    let crowd = |peer: &Peer| {
-        voters
-            .iter()
-            .filter(|other| other.failure_domain == peer.failure_domain)
-            .count()
-    };
     let mut candidates: Vec<&Peer> = voters.iter().copied().filter(|peer| peer.id != leader).collect();
-    candidates.sort_by_key(|peer| (Reverse(crowd(peer)), Reverse(peer.weight)));
+    candidates.sort_by_key(|peer| Reverse((crowd(peer, voters), peer.weight)));
     demote(candidates)
 }
 
 /// Plans the promotion of one of `candidates` to `role`. Returns None if `candidates` is empty. Prefers candidates whose failure
-/// domain is not in `taken`, then those with a lower weight.
-fn promote(role: Role, mut candidates: Vec<&Peer>, taken: &Domains) -> Option<Change> {
-    candidates.sort_by_key(|peer| (taken.contains(&peer.failure_domain), peer.weight));
+/// domain has none of the role's `holders`, then those whose host has none, then those with a lower weight.
+fn promote(role: Role, mut candidates: Vec<&Peer>, holders: &[&Peer]) -> Option<Change> {
+    candidates.sort_by_key(|peer| {
+        let (in_domain, on_host) = crowd(peer, holders);
+        (in_domain > 0, on_host > 0, peer.weight)
+    });
     change(role, ids(candidates))
 }
 

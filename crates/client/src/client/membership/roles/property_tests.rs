@@ -10,29 +10,34 @@ use Role::{Spare, StandBy, Voter};
 
 /// Generates (members, leader id) of valid clusters: the leader is a voter, and a majority of the voters is online.
 fn memberships() -> impl Strategy<Value = (Vec<Peer>, u64)> {
-    let peer = (0..3u64, any::<bool>(), 0..4u64, 0..3u64);
-    (prop::collection::vec(peer, 1..10), any::<prop::sample::Index>()).prop_map(|(raw, index)| {
-        let leader = index.index(raw.len()) as u64 + 1;
-        let peer = |(index, (role, online, failure_domain, weight)): (usize, (u64, bool, u64, u64))| Peer {
-            id: index as u64 + 1,
-            address: String::new(),
-            role: Role::try_from(role).unwrap(),
-            online,
-            failure_domain,
-            weight,
-        };
-        let mut peers: Vec<Peer> = raw.into_iter().enumerate().map(peer).collect();
-        let first = &mut peers[leader as usize - 1];
-        (first.role, first.online) = (Voter, true);
-        while !has_quorum(&peers) {
-            peers
-                .iter_mut()
-                .find(|peer| votes(peer) && !peer.online)
-                .unwrap()
-                .online = true;
-        }
-        (peers, leader)
-    })
+    let peer = (0..3u64, any::<bool>(), 0..4u64, 0..3u64, 0..4u64);
+    (
+        prop::collection::vec(peer, 1..10),
+        any::<prop::sample::Index>(),
+        1..5u64,
+    )
+        .prop_map(|(raw, index, domains)| {
+            let leader = index.index(raw.len()) as u64 + 1;
+            let peer = |(index, (role, online, domain, weight, host)): (usize, (u64, bool, u64, u64, u64))| Peer {
+                id: index as u64 + 1,
+                address: format!("10.0.0.{host}:{}", 9001 + index),
+                role: Role::try_from(role).unwrap(),
+                online,
+                failure_domain: domain % domains,
+                weight,
+            };
+            let mut peers: Vec<Peer> = raw.into_iter().enumerate().map(peer).collect();
+            let first = &mut peers[leader as usize - 1];
+            (first.role, first.online) = (Voter, true);
+            while !has_quorum(&peers) {
+                peers
+                    .iter_mut()
+                    .find(|peer| votes(peer) && !peer.online)
+                    .unwrap()
+                    .online = true;
+            }
+            (peers, leader)
+        })
 }
 
 fn any_targets() -> impl Strategy<Value = Targets> {
@@ -91,6 +96,19 @@ fn check_settled(targets: Targets, peers: &[Peer]) {
     let used = domains(online(peers, Voter)).len();
     let all = domains(peers.iter().filter(|peer| peer.online)).len();
     assert_eq!(used, all.min(voters), "voters crowd: {peers:?}");
+    for domain in domains(peers) {
+        let near = peers.iter().filter(|peer| peer.online && peer.failure_domain == domain);
+        let hosts = |all: &[&Peer]| HashSet::<_>::from_iter(all.iter().map(|it| it.address.split(':').next())).len();
+        let (voters, all) = (
+            Vec::from_iter(near.clone().filter(|peer| votes(peer))),
+            Vec::from_iter(near),
+        );
+        assert_eq!(
+            hosts(&voters),
+            hosts(&all).min(voters.len()),
+            "voters share a host: {peers:?}"
+        );
+    }
 }
 
 proptest! {
@@ -166,12 +184,28 @@ proptest! {
         }
     }
 
+    /// A leader of go-dqlite, which knows no hosts, leaves our choice alone.
+    #[test]
+    fn go_dqlite_keeps_what_has_settled((mut peers, leader) in memberships(), standbys in 0..5usize) {
+        settle(targets(3, standbys), &mut peers, leader, |_| 0);
+        prop_assert_eq!(go::decide(3, standbys, &peers, leader), None);
+    }
+
+    /// Addresses do not matter if each member has its own host, or all have the same.
     #[test]
     fn go_dqlite_decides_the_same(
-        (peers, leader) in memberships(),
+        (mut peers, leader) in memberships(),
+        addresses in prop::sample::select(vec![
+            &["10.0.0.N:9001"][..],
+            &["10.0.0.1:900N"],
+            &["127.0.0.1:900N", "127.0.0.N:9001", "localhost:900N", "[::1]:900N", "@socket:N"],
+        ]),
         voters in prop::sample::select(vec![3usize, 5, 7]),
         standbys in 0..5usize,
     ) {
+        for (peer, address) in peers.iter_mut().zip(addresses.iter().cycle()) {
+            peer.address = address.replace('N', &peer.id.to_string());
+        }
         let ours = adjust(targets(voters, standbys), &peers, leader);
         let theirs = go::decide(voters, standbys, &peers, leader);
         if go::would_lose_quorum(&theirs, &peers) {
