@@ -54,6 +54,7 @@ extern "C" fn connect(
     fd: *mut c_int,
     _: *mut c_int,
     _: *mut sys::glue_cipher,
+    _: *mut u64,
 ) -> sys::glue_reach {
     // SAFETY: the glue passes a text with its NUL.
     let address = unsafe { CStr::from_ptr(address) }.to_str().unwrap();

@@ -6,10 +6,13 @@ import fcntl
 import json
 import os
 import re
+import select
 import shlex
 import shutil
 import signal
+import socket
 import sqlite3
+import struct
 import subprocess
 import sys
 from pathlib import Path
@@ -17,7 +20,7 @@ from types import SimpleNamespace
 
 import libdqlitepy
 import pytest
-from support import PROGRAM, free_address, wait_until
+from support import PROGRAM, free_address, host_and_port, wait_until
 from support.program import run
 from support.sharing import Interpreter, Raised
 
@@ -282,14 +285,14 @@ for sql in sys.stdin:
 
 
 @pytest.mark.usefixtures("isolated")
-@pytest.mark.parametrize("moment", ["before the first start", "serving", "damaged id", "id damaged later", ANOTHER_USER])
+@pytest.mark.parametrize("moment", ["before the first start", "serving", "damaged id", "id damaged later"])
 def test_a_process_refuses_a_stranger_that_comes_later(moment):
     """Each process starts at `moment` and uses the shop. Then the blog takes the port."""
     address, processes = free_address(), {}
     marker, configured = describe("./marker", "shop", address)
     lines = {way: [sys.executable, "-c", WORKER, INTERFACES[way], address] for way in ("open", "extension")}
     for name, words in {"marker": marker, "file": configured, "directory": ["shop"]}.items():
-        if name != "directory" or moment not in ("before the first start", "another user"):
+        if name != "directory" or moment != "before the first start":
             lines[f"backup-{name}"] = [PROGRAM, "backup", "--follow", *words, f"./backup-{name}"]
             lines[f"shell-{name}"] = [PROGRAM, "--create", *words, "app.db"]
             if moment != "before the first start":  # It needs the database.
@@ -298,8 +301,7 @@ def test_a_process_refuses_a_stranger_that_comes_later(moment):
     def start():
         for way, line in lines.items():
             with open(f"{way}.log", "w") as log:
-                command = AS_GUEST * (moment == "another user") + line
-                processes[way] = stack.enter_context(subprocess.Popen(command, 0, stdin=subprocess.PIPE, stdout=log, stderr=log))
+                processes[way] = stack.enter_context(subprocess.Popen(line, 0, stdin=subprocess.PIPE, stdout=log, stderr=log))
             stack.callback(processes[way].kill)
 
     def said(way):
@@ -318,9 +320,7 @@ def test_a_process_refuses_a_stranger_that_comes_later(moment):
             wait_until(lambda: said("backup-marker") and Path("backup-file").exists(), 30)
         with serving("shop", address):
             fill("shop", "order")
-            if moment == "another user":
-                give_away("shop")
-            elif moment == "damaged id":
+            if moment == "damaged id":
                 damage_id()
             if not processes:
                 start()
@@ -437,7 +437,7 @@ def three(name, addresses):
 @pytest.mark.usefixtures("isolated")
 def test_a_member_is_not_mistaken_for_that_of_a_cluster_with_the_same_addresses():
     *addresses, new = (free_address() for _ in range(4))
-    # An empty node would become the missing member.
+    # A new node would stop at the missing member's address.
     with serving("lone", addresses[2]):
         fill("lone", "post")
     with three("shop", addresses), serving("lone", addresses[2]):
@@ -449,3 +449,119 @@ def test_a_member_is_not_mistaken_for_that_of_a_cluster_with_the_same_addresses(
         assert REFUSAL in run("move", "shop2", "--address", new, "--yes").stderr
         assert REFUSAL in run("recover", "shop2", "--address", new, "--dry-run").stderr
         assert sorted(it["address"] for it in members("blog0")) == sorted(addresses)
+
+
+TAKEN = "is the address of a member of another cluster"
+
+
+@pytest.mark.usefixtures("isolated")
+def test_a_new_node_without_a_list_neither_joins_nor_serves_at_a_members_address():
+    *addresses, unused = (free_address() for _ in range(4))
+    log = Path("blog.log")
+    with three("shop", addresses):
+        fill("shop0", "order")
+        # Raft never connects to a spare.
+        output("assign", "shop0", addresses[2], "spare", "--yes")
+        # The second start must remember the refusal.
+        for _ in range(2):
+            with running(log, "serve", "blog", "--address", addresses[2]) as process:
+                wait_until(lambda: process.poll() is not None, 30, log.read_text)
+            assert process.returncode != 0 and all(it in log.read_text() for it in (TAKEN, "`cluster`", "another port"))
+        assert [it["role"] for it in members("shop0") if it["address"] == addresses[2]] == ["spare"]
+        os.remove("blog/replaced")
+        with serving("blog", unused):
+            assert "app.db" not in output("databases", "blog")
+
+
+@pytest.mark.usefixtures("isolated")
+def test_a_first_host_without_a_list_fails_the_check_and_founds_no_second_cluster():
+    first, *others = addresses = [free_address() for _ in range(3)]
+    listed, log = ["--cluster", ",".join(addresses)], Path("again.log")
+    with contextlib.ExitStack() as stack:
+        founder = stack.enter_context(serving("shop0", first))
+        fill("shop0", "order")
+        for number, address in enumerate(others, 1):
+            stack.enter_context(serving(f"shop{number}", address, *listed))
+        wait_until(lambda: [it["role"] for it in members(first)] == ["voter"] * 3, 30)
+        done = run("status", "--check", "shop1")
+        assert done.returncode != 0 and f"{first} lists no other member" in done.stdout + done.stderr
+        founder.kill()
+        founder.wait()
+        with running(log, "serve", "new disk", "--address", first) as process:
+            wait_until(lambda: process.poll() is not None, 30, log.read_text)
+        assert TAKEN in log.read_text()
+        with serving("empty again", first, *listed):
+            wait_until(lambda: run("status", "--check", "empty again").returncode == 0, 30)
+            assert "order" in output("empty again", "app.db", READ)
+
+
+@pytest.mark.usefixtures("isolated")
+@pytest.mark.parametrize("kind", [11, 203], ids=["CONNECT", "PULSE"])
+def test_a_member_of_another_cluster_with_the_same_id_and_address_gets_no_raft_connection(kind):
+    addresses = [free_address() for _ in range(3)]
+
+    def is_admitted(*word):
+        text = addresses[2].encode()
+        body = struct.pack("<Q", stopped) + text + bytes(8 - len(text) % 8) + struct.pack(f"<{len(word)}Q", *word)
+        with socket.create_connection(host_and_port(addresses[0])) as peer:
+            peer.sendall(struct.pack("<QIBBH", 1, len(body) // 8, kind, 0, 0) + body)
+            # The listener takes requests in turn, so it has decided when a later client gets an answer.
+            members(addresses[0])
+            return not select.select([peer], [], [], 0.2)[0]
+
+    with three("shop", addresses):
+        [stopped] = [int(it["id"]) for it in members("shop0") if it["address"] == addresses[2]]
+        own = int(Path("shop0/cluster-id").read_text()[16:32], 16)
+        assert [is_admitted(own ^ 1), is_admitted(own), is_admitted(0), is_admitted()] == [False, True, True, True]
+
+
+@pytest.mark.usefixtures("isolated")
+def test_a_copy_of_a_lone_directory_does_not_pass_for_the_original():
+    address, shop, log = free_address(), "sh,op%2C", Path("backup.log")
+    with contextlib.ExitStack() as stack:
+        with serving(shop, address):
+            fill(shop, "order")
+            marker, configured = describe("./marker", shop, address)
+            stack.enter_context(running(log, "backup", "--follow", shop, "followed"))
+            wait_until(lambda: "app.db" in run("backup", "--list", "followed").stdout, 30, log.read_text)
+        shutil.copytree(shop, "copy")
+        with serving("copy", address):
+            for words in (
+                [shop, "app.db", WRITE],
+                [*marker, "app.db", WRITE],
+                ["status", "--check", shop],
+                ["status", "--check", *configured],
+                ["backup", shop, "store"],
+                ["restore", shop, "followed", "--yes"],
+            ):
+                done = run(*words)
+                assert done.returncode != 0 and "runs in a copy" in done.stdout + done.stderr, (words, done)
+            wait_until(lambda: "runs in a copy" in log.read_text(), 30, log.read_text)
+            assert "stray" not in output("copy", "app.db", READ)
+
+
+@pytest.mark.needs("root")
+@pytest.mark.usefixtures("isolated")
+def test_a_process_that_cannot_read_the_id_refuses_unless_it_has_a_pin():
+    address = free_address()
+    with serving("shop", address):
+        fill("shop", "order")
+    own = Path("shop/cluster-id").read_text().split()[0]
+    marker, configured = describe("./marker", "shop", address)
+    give_away("shop")
+
+    def said(*command):
+        done = subprocess.run([*AS_GUEST, *command], input=WRITE, capture_output=True, text=True, timeout=60)
+        return done.stdout + done.stderr
+
+    with serving("blog", address):
+        fill("blog", "post")
+        for way in ("open", "extension"):
+            assert re.search(
+                "cannot read the cluster's id|unable to open", said(sys.executable, "-c", WORKER, INTERFACES[way], address)
+            )
+        for words in (marker, configured):
+            assert re.search("cannot read the cluster's id|Permission denied", said(PROGRAM, *words, "app.db", WRITE))
+        pinned = WORKER.replace("timeout_ms=3000", f"cluster_id={own!r}")
+        assert "not to the pinned cluster" in said(sys.executable, "-c", pinned, INTERFACES["open"], address)
+        assert "stray" not in output("blog", "app.db", READ)

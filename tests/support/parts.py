@@ -43,6 +43,7 @@ ALWAYS_IN_CI = (
     "tests/program/test_check_random_faults.py",
     "tests/program/test_damaged_pairs.py",
     "tests/program/test_store_check.py",
+    "tests/program/test_two_projects.py",
     "tests/program/test_loading_references.py::test_random_databases",
     "tests/run/test_against_files.py::test_three_hosts_behave_like_one_folder",
     "tests/run/test_file_model.py::test_files_agree_with_a_plain_folder",
@@ -81,7 +82,7 @@ PARTS = {
     "seeds": Part("CI's random tests, with the release's seed"),
     "planted": Part(
         "long simulations, and the bugs that the simulator and the program's models must find",
-        cases="tests/library/test_simulation|tests/program/test_(backup|rows)_model",
+        cases="tests/library/test_simulation|tests/program/test_((backup|rows)_model|two_projects)",
         workers=3,
     ),
     "storms": Part("clusters under load and random faults", cases=r"tests/\w+/test_\w*storm"),
