@@ -62,6 +62,11 @@ impl Private {
         net::peer_user(client).is_some_and(|user| self.users.contains(&user))
     }
 
+    /// A closed connection has no user. A node that was suspended finds those of the other members in its queue.
+    pub(super) fn is_worth_logging(&self, refused: &Socket) -> bool {
+        self.obstacle.is_some() || net::peer_user(refused).is_some()
+    }
+
     /// Takes the same time wherever the keys differ.
     pub(super) fn has_key(&self, sent: &Key) -> bool {
         let difference = |own: Key| (own.iter().zip(sent)).fold(0, |bits, (a, b)| std::hint::black_box(bits | (a ^ b)));
