@@ -40,9 +40,7 @@ IN_PYTHON = {
     "Node": "node = db.Node(keys.pop('address'), keys.pop('dir'), settings=keys); node.start()",
     "shim": "import dqlitepy; node = dqlitepy.Node(keys['address'], keys['dir']); node.start()",
 }
-every_way = pytest.mark.parametrize(
-    "way", ["open", "extension", "marker", "django", "Node", "serve", "run"]
-)
+every_way = pytest.mark.parametrize("way", ["open", "extension", "marker", "django", "Node", "serve", "run"])
 
 
 def start(host, way, *, before=(), **settings):
@@ -70,9 +68,7 @@ print("it serves now", flush=True)
 signal.pause()
 """
         return host.spawn_command(*before, sys.executable, "-c", code)
-    variables = (
-        {"DQLITEPY_TLS_PLAIN": keys.pop("tls_plain")} if "tls_plain" in keys else {}
-    )
+    variables = {"DQLITEPY_TLS_PLAIN": keys.pop("tls_plain")} if "tls_plain" in keys else {}
     directory = keys.pop("dir")
     options = [f"--{key.replace('_', '-')}={value}" for key, value in keys.items()]
     rest = (
@@ -179,12 +175,7 @@ def test_on_loopback_a_node_serves_only_its_user_and_root(host, way):
     assert re.match(f"{PRIVATE}.* require_tls=no", refusal(host.address, STRANGER))
     # The program prefers the Unix socket of root's node.
     restart(host, way)
-    assert (
-        PRIVATE
-        in execute(
-            *as_user(STRANGER), PROGRAM, "--create", host.address, "a.db", "SELECT 1"
-        ).stderr
-    )
+    assert PRIVATE in execute(*as_user(STRANGER), PROGRAM, "--create", host.address, "a.db", "SELECT 1").stderr
     restart(host, way, require_tls="no")
     assert refusal(host.address, STRANGER) == ""
 
@@ -195,9 +186,7 @@ def test_beyond_loopback_a_node_needs_a_certificate(far, way):
     for settings in ({}, {"address": "127.0.0.1:9001", "bind": "0.0.0.0:9001"}):
         start(host, way, **settings)
         assert host.wait_for_exit() != 0
-        assert re.search(
-            "has no certificate.*dqlitepy certs .* require_tls=no", host.log()
-        ), host.log()
+        assert re.search("has no certificate.*dqlitepy certs .* require_tls=no", host.log()), host.log()
         assert {it.name for it in host.dir.glob("*")} <= {"run.lock"}
     for waiver in (
         {"require_tls": "no"},
@@ -278,9 +267,7 @@ WORKERS = {
 
 @as_root
 @pytest.mark.parametrize("way", WORKERS)
-def test_a_forked_worker_changes_its_user_and_reaches_every_member(
-    three, tmp_path, way
-):
+def test_a_forked_worker_changes_its_user_and_reaches_every_member(three, tmp_path, way):
     own, (in_parent, in_child) = three[3], WORKERS[way]
     keys = {"dir": str(own.dir), "address": own.address, "cluster": three.list}
     with (
@@ -290,9 +277,7 @@ def test_a_forked_worker_changes_its_user_and_reaches_every_member(
         for member in (three[1], three[2]):
             member.serve()
         restart(other[1], "serve")
-        parent(
-            f"import sqlite3; db.register_vfs(); keys, uri = {(keys, f'file:/app.db?vfs=dqlitepy&{urlencode(keys)}')!r}"
-        )
+        parent(f"import sqlite3; db.register_vfs(); keys, uri = {(keys, f'file:/app.db?vfs=dqlitepy&{urlencode(keys)}')!r}")
         parent(in_parent)
         # The cluster may not have formed yet.
         child = parent.fork()
@@ -313,7 +298,8 @@ def test_a_worker_under_run_changes_its_user_and_reaches_every_member(three):
         start(member, "run", cluster=three.list)
     wait_for_voters(three)
     own = three[3]
-    script = f"import sqlite3; sqlite3.connect('{own.dir}-folder/app.db').executescript('CREATE TABLE IF NOT EXISTS t(a); INSERT INTO t VALUES (1)')"
+    sql = "CREATE TABLE IF NOT EXISTS t(a); INSERT INTO t VALUES (1)"
+    script = f"import sqlite3; sqlite3.connect('{own.dir}-folder/app.db').executescript({sql!r})"
     for member in (three[2], three[3], three[1]):
         ok("transfer", "--yes", three.list, member.address)
         ok(
@@ -339,18 +325,11 @@ def test_only_the_key_gets_a_connection_to_a_member(three):
         stranger(f"import socket; os.setuid({STRANGER})")
 
         def descriptors(key):
-            request = (
-                b"dqpy-key" + key + b"dqpy-via" + three[2].address.ljust(64).encode()
-            )
-            stranger(
-                f"s = socket.socket(socket.AF_UNIX); s.connect('\\0dqlitepy/{three[1].address}'); s.sendall({request!r})"
-            )
+            request = b"dqpy-key" + key + b"dqpy-via" + three[2].address.ljust(64).encode()
+            stranger(f"s = socket.socket(socket.AF_UNIX); s.connect('\\0dqlitepy/{three[1].address}'); s.sendall({request!r})")
             return stranger("len(socket.recv_fds(s, 1, 1)[1])")
 
-        first, second = (
-            (member.dir / "private.key").read_bytes().strip()
-            for member in three.nodes[:2]
-        )
+        first, second = ((member.dir / "private.key").read_bytes().strip() for member in three.nodes[:2])
         assert (descriptors(first), descriptors(second)) == (1, 0)
 
 
@@ -367,9 +346,7 @@ def test_a_cluster_on_loopback_forms_under_the_units_filter(three):
 def test_without_netlink_only_a_lone_node_starts(three):
     host, before = three[1], filtered("AF_INET AF_INET6 AF_UNIX")
     start(host, "serve", before=before, cluster=three.list)
-    assert host.wait_for_exit() == 1 and re.search(
-        "AF_NETLINK.* require_tls=no", host.log()
-    ), host.log()
+    assert host.wait_for_exit() == 1 and re.search("AF_NETLINK.* require_tls=no", host.log()), host.log()
     assert not host.dir.exists()
     restart(host, "serve", before=before)
     ok("--create", host.address, "app.db", "SELECT 1")
@@ -388,9 +365,7 @@ def test_a_cluster_on_loopback_forms_in_user_namespaces(three):
 @pytest.mark.needs("unshare -U")
 def test_a_member_without_a_user_id_does_not_start(three):
     start(three[1], "serve", before=["unshare", "-U"], cluster=three.list)
-    assert three[1].wait_for_exit() == 1 and re.search(
-        "user namespace.* require_tls=no", three[1].log()
-    ), three[1].log()
+    assert three[1].wait_for_exit() == 1 and re.search("user namespace.* require_tls=no", three[1].log()), three[1].log()
 
 
 def test_commands_need_no_certificate(far, tmp_path):
@@ -444,9 +419,7 @@ def test_a_first_start_leaves_the_users_files(host, tmp_path, way):
     for name in NAMES:
         (host.dir / name).write_text("mine")
     ok("secret", tmp_path / "secret")
-    restart(
-        host, "serve", tls_secret=tmp_path / "secret"
-    ) if way == "secret" else restart(host, way)
+    restart(host, "serve", tls_secret=tmp_path / "secret") if way == "secret" else restart(host, way)
     host.stop()
     assert [(host.dir / name).read_text() for name in NAMES] == ["mine"] * len(NAMES)
 
@@ -466,43 +439,27 @@ def test_go_dqlite_of_the_same_user_joins_on_loopback(go, three, tmp_path):
     demo = Demo(go, tmp_path, three[3].address, join=three[1].address)
     try:
         wait_until(lambda: all_vote(three), 30, lambda: status(three))
-        assert (
-            demo.put("key", "value")
-            and ok(three.list, "demo", "SELECT value FROM model WHERE key = 'key'")
-            == "value\n"
-        )
+        assert demo.put("key", "value") and ok(three.list, "demo", "SELECT value FROM model WHERE key = 'key'") == "value\n"
     finally:
         demo.end()
 
 
-@pytest.mark.skipif(
-    not EARLIER, reason="DQLITEPY_EARLIER_PROGRAM names no earlier release"
-)
-@pytest.mark.parametrize(
-    "place", ["loopback", pytest.param("beyond", marks=pytest.mark.needs("networks"))]
-)
+@pytest.mark.skipif(not EARLIER, reason="DQLITEPY_EARLIER_PROGRAM names no earlier release")
+@pytest.mark.parametrize("place", ["loopback", pytest.param("beyond", marks=pytest.mark.needs("networks"))])
 def test_a_plain_cluster_upgrades_member_by_member(tmp_path, place):
     beyond = {"network": Namespaces} if place == "beyond" else {}
     with Cluster(tmp_path, 3, node=Server, **beyond) as cluster:
         cluster.net.is_trusted = False
 
         def sql(text):
-            done = execute(
-                *cluster[1].command(EARLIER, "--create", cluster.list, "app.db", text)
-            )
+            done = execute(*cluster[1].command(EARLIER, "--create", cluster.list, "app.db", text))
             assert done.returncode == 0, done.stderr
             return done.stdout
 
         def all_vote():
             with suppress(ValueError):
-                members = json.loads(
-                    execute(
-                        *cluster[1].command(PROGRAM, "status", "--json", cluster.list)
-                    ).stdout
-                )["members"]
-                return [(it["role"], it["reachable"]) for it in members] == [
-                    ("voter", True)
-                ] * 3
+                members = json.loads(execute(*cluster[1].command(PROGRAM, "status", "--json", cluster.list)).stdout)["members"]
+                return [(it["role"], it["reachable"]) for it in members] == [("voter", True)] * 3
 
         for member in cluster.nodes:
             member.arguments = ("--require-tls", "no") if beyond else ()

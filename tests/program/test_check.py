@@ -150,7 +150,10 @@ def test_unusable_files_are_a_fault_at_once(node, tmp_path):
             (server.dir / name).write_text("-----BEGIN")
             fails(server.address, "could not start again", name)
             certify(server, tmp_path)
-            ok("status", "--check", server.address)
+            if has_tls:
+                ok("status", "--check", server.address)
+            else:
+                fails(server.address, "does not use yet")
         server.stop()
         serve(server, DQLITEPY_TLS_READER_CA=str(shutil.copy(server.dir / "readers.crt", pool)) if has_tls else "")
     pool.unlink()

@@ -77,23 +77,9 @@ def test_a_new_node_serves_only_its_user_root_and_the_program(host, owner):
         assert client.call(wire.DESCRIBE, wire.word(0), wire.METADATA)[8:16] == wire.word(0)
 
 
-@as_root
-def test_an_existing_node_warns_and_is_private_from_the_option_until_it_gets_an_address(host):
-    host.once()
-    for options, is_open, warns in [([], True, True), (["--private"], False, False), ([], False, False)]:
-        start(host, *options)
-        assert (serves(host, STRANGER), "add --private" in host.log()) == (is_open, warns)
-        host.stop()
-    host.serve()
-    assert host.ready().once(check=False).returncode == 70 and not serves(host, STRANGER)
-    host.stop()
-    start(host, "--address", host.address)
-    assert serves(host, STRANGER) and "no longer private" in host.log()
-
-
-def test_a_member_of_a_cluster_cannot_be_private(hosts):
-    done = hosts(2)[1].once("--private", check=False)
-    assert done.returncode == 78 and "TLS" in done.stderr
+def test_a_private_node_cannot_be_open(host):
+    done = host.once("--private", "--require-tls=no", check=False)
+    assert done.returncode == 78 and "contradicts" in done.stderr
 
 
 def test_new_directories_use_file_mode_and_others_keep_theirs(hosts, monkeypatch):

@@ -212,9 +212,14 @@ def test_the_kubernetes_recipe_keeps_its_data_when_all_pods_are_replaced(lab, co
             "/shared/built",
         )
 
+    execute(PROGRAM, "secret", lab.shared / "cluster.secret")
+
     def start(host, container, *options):
         fields, variables = {"metadata.name": f"dqlitepy-{container_hosts.index(host)}", "metadata.namespace": "test"}, {}
         for it in container.get("env", []):
+            if "secretKeyRef" in it.get("valueFrom", {}):
+                variables[it["name"]] = (lab.shared / "cluster.secret").read_text()
+                continue
             value = it.get("value") or fields[it["valueFrom"]["fieldRef"]["fieldPath"]]
             variables[it["name"]] = re.sub(r"\$\((\w+)\)", lambda name: variables[name[1]], value)
         words = [f"--env={name}={value}" for name, value in variables.items()]

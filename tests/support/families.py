@@ -26,17 +26,11 @@ def restrict(families: list[int]) -> None:
         (RETURN, 0, 0, FAIL | errno.EAFNOSUPPORT),
         (RETURN, 0, 0, ALLOW),
     ]
-    code = ctypes.create_string_buffer(
-        b"".join(struct.pack("HBBI", *step) for step in steps)
-    )
-    program = ctypes.create_string_buffer(
-        struct.pack("HP", len(steps), ctypes.addressof(code))
-    )
+    code = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *step) for step in steps))
+    program = ctypes.create_string_buffer(struct.pack("HP", len(steps), ctypes.addressof(code)))
     prctl = ctypes.CDLL(None, use_errno=True).prctl
     prctl.argtypes = [ctypes.c_int, *[ctypes.c_ulong] * 4]
-    if prctl(NO_NEW_PRIVILEGES, 1, 0, 0, 0) or prctl(
-        SET_SECCOMP, FILTER, ctypes.addressof(program), 0, 0
-    ):
+    if prctl(NO_NEW_PRIVILEGES, 1, 0, 0, 0) or prctl(SET_SECCOMP, FILTER, ctypes.addressof(program), 0, 0):
         raise OSError(ctypes.get_errno(), "prctl")
 
 

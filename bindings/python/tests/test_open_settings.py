@@ -246,6 +246,7 @@ def test_variables_of_the_program_cause_a_warning_and_nothing_else(process):
     variables = set(re.findall(r"\[env: (DQLITEPY_\w+)", command("serve", "--help").stdout))
     # The library reads these too.
     variables -= {"DQLITEPY_STORAGE", "DQLITEPY_PACKED_LOG", "DQLITEPY_SCRUB_SECONDS", "DQLITEPY_TLS_SECRET"}
+    variables -= {"DQLITEPY_BOOTSTRAP", "DQLITEPY_REQUIRE_TLS"}
     assert "DQLITEPY_BACKUP" in variables
     worker = process()
     worker(f"os.environ.update(dict.fromkeys({variables}, 'hidden')); run({CREATE}); run({READ})")

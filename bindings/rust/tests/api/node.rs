@@ -8,6 +8,14 @@ use dqlitepy::{Bootstrap, Client, ErrorKind, MetricsFormat, Node, NodeState, Pro
 
 use crate::support::{ENDLESS, TestResult, content, eventually, free_address, interrupted, kind, single};
 
+#[test]
+fn a_node_beyond_loopback_needs_a_certificate() -> TestResult {
+    let directory = tempfile::tempdir()?;
+    let refusal = Node::start(1, "192.0.2.1:9001", &directory).err();
+    assert!(refusal.is_some_and(|it| it.to_string().contains("require_tls=no")));
+    Ok(())
+}
+
 /// A shared node names the settings in which a further handle differs. So each setter is compared with its key.
 #[test]
 fn options_reach_the_node() -> TestResult {
@@ -129,7 +137,7 @@ fn timeouts_bootstrap_and_bind_address_take_effect() -> TestResult {
     let node = Node::new(2, &address, &directory, &[&absent, &address])?;
     node.set_start_timeout(short)?;
     let began = Instant::now();
-    let refusal = kind(node.launch());
+    let refusal = kind(node.launch_and_join());
     assert!(matches!(refusal, Some(ErrorKind::NoLeader | ErrorKind::Timeout)));
     assert!(began.elapsed() < default, "the default has ended the start");
 
@@ -200,7 +208,7 @@ fn waits_for_an_absent_cluster_can_be_interrupted() -> TestResult {
     let node = Node::new(2, &address, &directory, &[&absent, &address])?;
     node.set_bootstrap(Bootstrap::Never)?;
     assert_eq!(
-        interrupted(node.get_interrupt_handle(), || kind(node.launch()))?,
+        interrupted(node.get_interrupt_handle(), || kind(node.launch_and_join()))?,
         Some(ErrorKind::Interrupted)
     );
 
