@@ -119,7 +119,8 @@ pub const DQLITEPY_READ_BOUNDED: c_int = 2;
 /// DQLITEPY_STALE. Since 0.2.0.
 pub const DQLITEPY_READ_LOCAL_ONLY: c_int = 256;
 
-/// Foreign key mode: DROP TABLE keeps other tables' rows while the latest PRAGMA foreign_keys has said OFF (default). Since 0.6.0.
+/// Foreign key mode: DROP TABLE keeps other tables' rows while the latest PRAGMA foreign_keys has said OFF (default).
+/// Until that PRAGMA is set, a DROP TABLE that would change them fails with DQLITEPY_SQL + 19. Since 0.6.0.
 pub const DQLITEPY_FOREIGN_KEYS_DEFAULT: c_int = 0;
 /// Foreign key mode: DROP TABLE keeps other tables' rows unless PRAGMA foreign_keys has switched them on. Since 0.6.0.
 pub const DQLITEPY_FOREIGN_KEYS_KEEP_ROWS: c_int = 1;

@@ -53,11 +53,11 @@ def run(connection, script):
 
 
 @pytest.mark.parametrize(("mode", "script", "children", "enforces"), [
-    (DEFAULT, "{rebuild}", LOST, 1),
+    (DEFAULT, "{on}; {rebuild}", LOST, 1),
     (DEFAULT, "BEGIN; {off}; {rebuild}; COMMIT", KEPT, 1),
     (DEFAULT, "SAVEPOINT s; {off}; DROP TABLE p; RELEASE s", KEPT, 1),
     (DEFAULT, "BEGIN; {off}; ROLLBACK; {rebuild}", KEPT, 1),
-    (DEFAULT, "BEGIN; {off}; {on}; {rebuild}; COMMIT", LOST, 1),
+    (DEFAULT, "{on}; BEGIN; {off}; {on}; {rebuild}; COMMIT", LOST, 1),
     (DEFAULT, "BEGIN; {off}; {rebuild}; DELETE FROM p; COMMIT", LOST, 1),
     (DEFAULT, "{off}; {rebuild}", KEPT, 0),
     (KEEP_ROWS, "{rebuild}", KEPT, 1),
@@ -79,6 +79,42 @@ def test_requests_and_modes(connection, mode, script, children, enforces):
     run(connection, script)
     set_mode(connection, DEFAULT)
     assert (rows(connection, CHILDREN), rows(connection, "PRAGMA foreign_keys")) == (children, [(enforces,)])
+
+
+@pytest.mark.parametrize("script", [
+    "{rebuild}",
+    "BEGIN; {rebuild}",
+    "BEGIN; {off}; {on}; {rebuild}",
+    "PRAGMA foreign_keys; {off}; {on}; {rebuild}",
+    "ALTER TABLE p RENAME TO old; DROP TABLE IF EXISTS main.old",
+])  # fmt: skip
+def test_without_the_pragma_a_drop_that_would_change_other_rows_fails(connection, script):
+    with pytest.raises(db.IntegrityError, match=r"4 rows.*foreign_keys = OFF.*foreign_keys = ON"):
+        run(connection, script)
+    assert connection.in_transaction == script.startswith("BEGIN")
+    connection.commit()
+    assert rows(connection, CHILDREN) == KEPT
+
+
+@pytest.mark.parametrize("what", ["request", "answer"])
+@pytest.mark.parametrize("marker", ["SAVEPOINT", "DROP TABLE", "RELEASE"])
+def test_a_guarded_drop_happens_once(leader, connection, what, marker):
+    leader.proxy.lose(what, marker)
+    connection.execute("DROP TABLE c")
+    assert (leader.proxy.fault, connection.in_transaction, rows(connection, "PRAGMA table_info(c)")) == (None, False, [])
+
+
+def test_drops_that_change_no_other_rows_need_no_pragma(connection):
+    run(connection, "CREATE TABLE tree(id PRIMARY KEY, up REFERENCES tree ON DELETE CASCADE); INSERT INTO tree VALUES (1, NULL), (2, 1)")
+    run(connection, "CREATE VIRTUAL TABLE words USING fts5(a); INSERT INTO words VALUES ('a'); CREATE TEMP TABLE t(a)")
+    run(connection, "DROP TABLE tree; DROP TABLE words; DROP TABLE t; DROP TABLE IF EXISTS t; DROP TABLE c; DROP TABLE n; DROP TABLE p")
+    assert rows(connection, "SELECT name FROM sqlite_master") == []
+
+
+def test_dqlitepy_refuses_a_rebuild_that_would_lose_rows(node):
+    with pytest.raises(Exception, match="PRAGMA foreign_keys = OFF"):
+        node.exec(f"{FAMILY} {REBUILD}")
+    assert node.query("SELECT count(*) AS n FROM c") == [{"n": 3}]
 
 
 def test_a_request_means_what_it_means_to_sqlite(connection):

@@ -1,6 +1,5 @@
 """Foreign keys are enforced here and not in plain SQLite, for which scripts and migrations are written."""
 
-import ctypes
 import sqlite3
 
 import libdqlitepy as db
@@ -9,8 +8,6 @@ import support
 
 from .foreign_keys import FAMILY, REBUILD, rows
 
-WARN = 3
-Callback = ctypes.CFUNCTYPE(None, ctypes.c_void_p, ctypes.c_int, ctypes.c_char_p)
 
 CHILD_FIRST = """
 CREATE TABLE c(p REFERENCES p(id) ON DELETE CASCADE);
@@ -92,21 +89,6 @@ def test_a_script_that_rebuilds_a_parent_table_keeps_the_child_rows(connection):
     assert rows(connection, "SELECT * FROM c") == [(1,)]
 
 
-@pytest.fixture
-def warnings():
-    """The warnings about DROP TABLE. Nodes of other tests may log theirs meanwhile."""
-    told = []
-
-    def tell(_data, level, text):
-        if level == WARN and b"DROP TABLE" in text:
-            told.append(text.decode())
-
-    callback = Callback(tell)
-    db._library.lib.dqlitepy_set_log_callback(callback, None)
-    yield told
-    db._library.lib.dqlitepy_set_log_callback(None, None)
-
-
 def run_at_once(connection, sql):
     connection.executescript(sql)
 
@@ -118,19 +100,15 @@ def run_prepared(connection, sql):
 
 @pytest.mark.parametrize("run", [run_at_once, run_prepared])
 @pytest.mark.parametrize("around", ["{}", "BEGIN; {}; COMMIT"])
-def test_a_rebuilt_table_takes_child_rows_along_and_a_warning_says_so(connection, warnings, run, around):
+def test_a_rebuilt_table_takes_child_rows_along_after_the_pragma(connection, run, around):
     connection.execute("PRAGMA foreign_keys = ON")
     connection.executescript("DROP TABLE IF EXISTS c; DROP TABLE IF EXISTS n; DROP TABLE IF EXISTS p;" + FAMILY)
     run(connection, around.format(REBUILD))
     assert rows(connection, "SELECT * FROM c") == [] and rows(connection, "SELECT * FROM n") == [(None,)]
-    support.wait_until(lambda: warnings)  # a thread of the library delivers it
-    [warning] = warnings
-    assert "DROP TABLE p" in warning and "4 rows of other tables" in warning and "PRAGMA foreign_keys = OFF" in warning
 
 
-def test_a_rebuilt_table_keeps_child_rows_without_foreign_keys(connection, warnings):
+def test_a_rebuilt_table_keeps_child_rows_without_foreign_keys(connection):
     connection.executescript(FAMILY)
     connection.executescript(f"PRAGMA foreign_keys = OFF; BEGIN; {REBUILD}; COMMIT; PRAGMA foreign_keys = ON")
     assert rows(connection, "SELECT count(*) FROM c") == [(3,)] and rows(connection, "SELECT * FROM n") == [(3,)]
     connection.executescript("CREATE TABLE alone(a); INSERT INTO alone VALUES (1), (2); DROP TABLE alone; DROP TABLE c")
-    assert warnings == []

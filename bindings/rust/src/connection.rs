@@ -29,6 +29,7 @@ pub struct Connection {
 #[repr(i32)]
 pub enum ForeignKeys {
     /// DROP TABLE keeps the rows of other tables while the latest `PRAGMA foreign_keys` has said OFF.
+    /// Until that PRAGMA is set, a DROP TABLE that would change them fails.
     Default = ffi::FOREIGN_KEYS_DEFAULT,
     /// DROP TABLE keeps the rows of other tables unless that PRAGMA has switched foreign keys on.
     KeepRows = ffi::FOREIGN_KEYS_KEEP_ROWS,

@@ -39,6 +39,11 @@ impl ForeignKeys {
         }
     }
 
+    /// Returns true if the caller has switched foreign keys on, so that DROP TABLE may change the rows of other tables.
+    pub(super) fn allow_cascade(&self) -> bool {
+        self.is_switched_on
+    }
+
     pub(super) fn save(&self, saved: &mut Saved) {
         saved.add_if(Flag::KeysRequestedOff, self.is_requested_off);
         saved.add_if(Flag::KeysSwitchedOn, self.is_switched_on);

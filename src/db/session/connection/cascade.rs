@@ -1,47 +1,49 @@
-//! Notices when DROP TABLE deletes or changes rows of other tables.
+//! Undoes and refuses a DROP TABLE that has deleted or changed rows of other tables.
 //!
 //! With foreign keys enforced, DROP TABLE first deletes the table's rows, which cascades to their child rows. Plain SQLite
-//! enforces no foreign keys by default, so migrations written for it can silently lose the child rows here.
+//! enforces no foreign keys by default, so migrations written for it would silently lose the child rows here.
 
 use std::time::Instant;
 
 use super::Connection;
+use super::statements::exec_sql;
+use crate::db::session::failure::{Failed, code};
 use crate::db::session::{Attempt, Changes};
 use crate::db::sql::Statement;
-use crate::log;
+use crate::error::Error;
 
 /// Only total_changes() includes the rows that foreign key actions have changed.
-pub(super) const CHANGED_ROWS: &str = "SELECT total_changes(), changes()";
+const CHANGED_ROWS: &str = "SELECT total_changes(), changes()";
 
-/// If a DROP TABLE changes other tables, a warning quotes at most this many characters of the statement.
-const EXCERPT: usize = 60;
+/// Counts the main database's tables, the triggers that can fire on them, and their foreign keys whose parent table is missing.
+const SCHEMA_COUNTS: &str = "WITH t AS (SELECT name FROM main.sqlite_master WHERE type = 'table') \
+    SELECT (SELECT count(*) FROM t), \
+    (SELECT count(*) FROM (SELECT type FROM main.sqlite_master UNION ALL SELECT type FROM sqlite_temp_master) \
+        WHERE type = 'trigger'), \
+    (SELECT count(*) FROM t, pragma_foreign_key_list(t.name, 'main') AS k WHERE lower(k.[table]) NOT IN \
+        (SELECT lower(name) FROM t))";
 
-/// A DROP TABLE that runs with foreign keys.
+const CONSTRAINT_FOREIGNKEY: i32 = 787;
+
+pub(super) const CHOOSE: &str = "To keep them, as for the rebuild of a table, first run PRAGMA foreign_keys = OFF. To let them \
+    change, run PRAGMA foreign_keys = ON outside a transaction";
+pub(super) const OLD_LEADER: &str = "A leader that runs go-dqlite cannot switch foreign keys off inside a transaction: run PRAGMA \
+    foreign_keys = OFF before the transaction";
+
+/// A DROP TABLE that runs with foreign keys, inside a savepoint.
 #[derive(Clone, Copy)]
 pub(in crate::db::session) struct Dropping {
-    pub(super) total_before: i64,
-    /// Whether the caller has asked to keep the other rows. Otherwise their loss only causes a warning.
-    pub(super) must_keep_rows: bool,
-}
-
-impl Dropping {
-    /// Takes the result of `CHANGED_ROWS` after the DROP TABLE, and returns the number of other rows that it has changed.
-    pub(super) fn others(self, [after, own]: [i64; 2]) -> i64 {
-        // If nothing refers to the table its rows are not deleted one by one, and not counted.
-        after.saturating_sub(self.total_before).saturating_sub(own).max(0)
-    }
+    total_before: i64,
+    advice: &'static str,
 }
 
 impl Connection {
-    pub(super) fn before_drop(&mut self, must_keep_rows: bool, deadline: Instant) -> Attempt<Option<Dropping>> {
-        match self.integers(CHANGED_ROWS, deadline) {
-            Ok([total_before, _]) => Ok(Some(Dropping {
-                total_before,
-                must_keep_rows,
-            })),
-            Err(failed) if must_keep_rows || failed.ends_connection() => Err(failed),
-            Err(_) => Ok(None),
-        }
+    pub(super) fn begin_guarded_drop(&mut self, advice: &'static str, deadline: Instant) -> Attempt<Dropping> {
+        self.command("SAVEPOINT dqlitepy_drop", &[], deadline)?;
+        let [total_before, _] = self
+            .integers(CHANGED_ROWS, deadline)
+            .map_err(Failed::ending_connection)?;
+        Ok(Dropping { total_before, advice })
     }
 
     /// Takes the result of the DROP TABLE, and returns the one for the caller.
@@ -53,21 +55,54 @@ impl Connection {
         done: Attempt<Changes>,
         deadline: Instant,
     ) -> Attempt<Changes> {
-        if dropping.must_keep_rows {
-            return self.end_guarded_drop(dropping, statement, done, deadline);
+        let done = done.and_then(|_| self.release_unless_cascaded(dropping, statement, deadline));
+        if done.as_ref().is_err_and(|failed| !failed.ends_connection()) {
+            // A trigger's RAISE(FAIL) keeps the changes so far. The savepoint ends with the transaction, which may be over already.
+            let undo = match self.is_inside() {
+                true => "ROLLBACK TO dqlitepy_drop",
+                false => "ROLLBACK",
+            };
+            match self.command(undo, &[], deadline) {
+                Err(Failed::Refused(error)) if error.sqlite_code() == code::ERROR as i32 => {}
+                undone => undone.map_err(Failed::ending_connection)?,
+            }
         }
-        let done = done?;
-        let others = self
-            .follow_up(CHANGED_ROWS, deadline)?
-            .map_or(0, |after| dropping.others(after));
+        done
+    }
+
+    fn release_unless_cascaded(
+        &mut self,
+        dropping: Dropping,
+        statement: &Statement<'_>,
+        deadline: Instant,
+    ) -> Attempt<Changes> {
+        let others = self.count_other_rows(dropping, statement, deadline)?;
         if others > 0 {
-            let text: String = statement.text.chars().take(EXCERPT).collect();
-            log::warn(format_args!(
-                "{text:?} deleted or changed {others} rows of other tables, whose foreign keys refer to the dropped rows. To \
-                 keep them, run PRAGMA foreign_keys = OFF before the transaction and PRAGMA foreign_keys = ON after it \
-                 (docs/using/sql.md)"
-            ));
+            let text = format!(
+                "DROP TABLE would delete or change {others} rows that refer to the table; nothing was changed. {} \
+                 (docs/using/sql.md)",
+                dropping.advice
+            );
+            return Err(Failed::Refused(Error::sql(CONSTRAINT_FOREIGNKEY, text)));
         }
-        Ok(done)
+        // Outside a transaction this commits, so its receipt stands for the statement's.
+        self.exec_request(&exec_sql("RELEASE dqlitepy_drop"), statement, deadline)
+    }
+
+    fn count_other_rows(&mut self, dropping: Dropping, statement: &Statement<'_>, deadline: Instant) -> Attempt<i64> {
+        let [total, own] = self.integers(CHANGED_ROWS, deadline)?;
+        // If nothing refers to the table its rows are not deleted one by one, and not counted.
+        let others = total.saturating_sub(dropping.total_before).saturating_sub(own);
+        if others <= 0 {
+            return Ok(0);
+        }
+        let [tables, triggers, parentless] = self.integers(SCHEMA_COUNTS, deadline)?;
+        self.command("ROLLBACK TO dqlitepy_drop", &[], deadline)?;
+        // If the table has no triggers and no other table has lost its parent, the changed rows were its own.
+        let [tables_before, triggers_before, parentless_before] = self.integers(SCHEMA_COUNTS, deadline)?;
+        if tables_before > tables && triggers_before == triggers && (parentless, parentless_before) == (0, 0) {
+            return self.command(statement.text, &[], deadline).map(|()| 0);
+        }
+        Ok(others)
     }
 }

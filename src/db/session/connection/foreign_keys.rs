@@ -2,12 +2,12 @@
 //!
 //! SQLite ignores `PRAGMA foreign_keys` inside a transaction, and DROP TABLE then deletes the rows that refer to the table. So the
 //! session remembers what its caller has asked for, and switches foreign keys off before such a statement and on before the next
-//! one. Leaders of go-dqlite can switch only outside a transaction; inside one, `legacy` protects the rows.
+//! one. Leaders of go-dqlite can switch only outside a transaction; inside one, `cascade` protects the rows.
 
 use std::time::Instant;
 
 use super::Connection;
-use super::cascade::Dropping;
+use super::cascade::{CHOOSE, Dropping, OLD_LEADER};
 use crate::db::session::Attempt;
 use crate::db::session::foreign_keys::ForeignKeys;
 use crate::db::sql::{Kind as Sql, Statement};
@@ -22,7 +22,7 @@ pub(super) struct Switch {
 }
 
 impl Connection {
-    /// Switches to the foreign keys that `statement` needs. If a DROP TABLE runs with them, pass the result to `check_cascade`.
+    /// Switches to the foreign keys that `statement` needs. Pass a `Dropping` to `check_cascade` after the statement.
     #[inline]
     pub(in crate::db::session) fn set_foreign_keys(
         &mut self,
@@ -36,17 +36,16 @@ impl Connection {
         let drops_table = statement.drops_table();
         if !wanted.are_off_for(statement) {
             self.switch_back(deadline)?;
-            return if drops_table {
-                self.before_drop(false, deadline)
-            } else {
-                Ok(None)
-            };
+            let is_guarded = drops_table && !wanted.allow_cascade();
+            return is_guarded
+                .then(|| self.begin_guarded_drop(CHOOSE, deadline))
+                .transpose();
         }
         if !self.live.switch.is_known_off && self.can_switch() {
             self.switch_off(deadline)?;
         }
         if !self.live.switch.is_known_off && drops_table {
-            return self.begin_guarded_drop(deadline);
+            return self.begin_guarded_drop(OLD_LEADER, deadline).map(Some);
         }
         let could_run_with = drops_table && self.is_inside() && self.live.switch.must_restore && self.can_switch();
         if could_run_with && wanted.may_settle_violations() && !self.is_parent(&statement.last_name(), deadline)? {

@@ -2,10 +2,9 @@
 
 use std::time::Instant;
 
-use super::cascade::{CHANGED_ROWS, Dropping};
 use super::statements::{exec_sql, query_sql};
 use super::{Connection, Role};
-use crate::db::session::failure::{Failed, code, refused};
+use crate::db::session::failure::{Failed, refused};
 use crate::db::session::{Attempt, Changes, Session};
 use crate::db::sql::{Kind as Sql, Statement};
 use crate::error::{Detail, Error, Result};
@@ -17,20 +16,11 @@ const WITHOUT_COLUMNS: &str = "PRAGMA dqlitepy_no_columns";
 /// The error message with which old dqlite versions refuse a query without columns, without running it.
 const NO_COLUMNS: &str = "not an error";
 
-/// Counts the main database's tables, the triggers that can fire on them, and their foreign keys whose parent table is missing.
-const SCHEMA_COUNTS: &str = "WITH t AS (SELECT name FROM main.sqlite_master WHERE type = 'table') \
-    SELECT (SELECT count(*) FROM t), \
-    (SELECT count(*) FROM (SELECT type FROM main.sqlite_master UNION ALL SELECT type FROM sqlite_temp_master) \
-        WHERE type = 'trigger'), \
-    (SELECT count(*) FROM t, pragma_foreign_key_list(t.name, 'main') AS k WHERE lower(k.[table]) NOT IN \
-        (SELECT lower(name) FROM t))";
-
 /// More parameters need an encoding with a longer count, of which dqlite 1.11 reads only the first byte.
 const FEW_PARAMETERS: usize = 255;
 /// For 256 values that byte is 0, so such a leader binds nothing.
 const BINDS_MANY: &str = "SELECT ?256 IS NOT NULL";
 
-const CONSTRAINT_FOREIGNKEY: i32 = 787;
 /// SQLITE_ROW, with which dqlite 1.18 fails a write that returns rows.
 const UNEXPECTED_ROW: i32 = 100;
 const WITHOUT_RETURNING: &str = "Leave RETURNING out, or let a node of libdqlitepy lead (dqlitepy transfer)";
@@ -150,59 +140,5 @@ impl Connection {
             Err(failed) if !failed.ends_connection() => Ok(None),
             found => found.map(Some),
         }
-    }
-
-    /// Prepares for a DROP TABLE inside a transaction whose foreign keys cannot be switched off.
-    pub(super) fn begin_guarded_drop(&mut self, deadline: Instant) -> Attempt<Option<Dropping>> {
-        self.command("SAVEPOINT dqlitepy_drop", &[], deadline)?;
-        self.before_drop(true, deadline)
-    }
-
-    /// Undoes that DROP TABLE if it has changed other rows.
-    pub(super) fn end_guarded_drop(
-        &mut self,
-        dropping: Dropping,
-        statement: &Statement<'_>,
-        done: Attempt<Changes>,
-        deadline: Instant,
-    ) -> Attempt<Changes> {
-        if let Err(Failed::Refused(_)) = done {
-            // A trigger's RAISE(FAIL) keeps the changes so far. The savepoint ends with the transaction, which may be over already.
-            match self.command("ROLLBACK TO dqlitepy_drop", &[], deadline) {
-                Err(Failed::Refused(error)) if error.sqlite_code() == code::ERROR as i32 => {}
-                Err(Failed::Refused(error)) => return Err(Failed::Ended(error)),
-                undone => undone?,
-            }
-        }
-        let done = done?;
-        match self.undo_cascade(statement, dropping, deadline) {
-            Ok(0) => Ok(done),
-            Ok(others) => Err(Failed::Refused(Error::sql(
-                CONSTRAINT_FOREIGNKEY,
-                format!(
-                    "DROP TABLE would delete or change {others} rows that refer to the table, because a leader that runs \
-                     go-dqlite cannot switch foreign keys off inside a transaction; nothing was \
-                     changed. Run PRAGMA foreign_keys = OFF before the transaction"
-                ),
-            ))),
-            // Rows may be missing, so the transaction must not be committed.
-            Err(failed) => Err(failed.ending_connection()),
-        }
-    }
-
-    /// Ends the savepoint of a DROP TABLE, and returns the number of other rows that it had changed.
-    fn undo_cascade(&mut self, statement: &Statement<'_>, before: Dropping, deadline: Instant) -> Attempt<i64> {
-        let mut others = before.others(self.integers(CHANGED_ROWS, deadline)?);
-        if others > 0 {
-            let [tables, triggers, parentless] = self.integers(SCHEMA_COUNTS, deadline)?;
-            self.command("ROLLBACK TO dqlitepy_drop", &[], deadline)?;
-            // If the table has no triggers and no other table refers to it, the changed rows were its own.
-            if parentless == 0 && self.integers(SCHEMA_COUNTS, deadline)? == [tables.saturating_add(1), triggers, 0] {
-                self.command(statement.text, &[], deadline)?;
-                others = 0;
-            }
-        }
-        self.command("RELEASE dqlitepy_drop", &[], deadline)?;
-        Ok(others)
     }
 }
