@@ -11,7 +11,7 @@ use super::connection::whole::{Answers, LATE, Whole};
 use super::failure::{Failed, TOO_BIG, code};
 use super::part::Part;
 use super::transaction::{Cause, RAISE_TIMEOUT, Transaction};
-use super::variants::READ_ONLY;
+use super::variants::{self, READ_ONLY};
 use super::{Attempt, Changes, Keep, Session};
 use crate::db::sql::{Kind as Sql, Statement, parameters};
 use crate::error::{Error, Kind, Result};
@@ -24,6 +24,7 @@ const USUAL_MESSAGE: u64 = 1 << 20;
 /// The leader grants the lock behind pending commits only for exactly this text (vendor/glue/leader/early_release.c).
 const BEGIN_EARLY: &str = "BEGIN IMMEDIATE";
 const BEGIN_IN_TURN: &str = "BEGIN EXCLUSIVE";
+const CANNOT_SEND: &str = "the statements cannot travel together";
 
 impl Session {
     /// None of `statements` may begin or end a transaction.
@@ -70,9 +71,14 @@ impl Session {
         if self.can_send(whole) && whole.statements.iter().all(|(it, params)| is_plain(it, *params)) {
             let effect = if writes { Statement::WRITE } else { Statement::READ };
             match self.execute(&effect, &mut Call::Whole(whole, answers), deadline) {
-                // A variant of the statement may succeed. The next attempt must not see this one's last rowid.
+                // The next statement must not see this attempt's last rowid.
                 Err(error) if [code::ERROR as i32, READ_ONLY].contains(&error.sqlite_code()) => {
                     self.leader.forget_pragmas();
+                    let failed = answers.failed.and_then(|at| whole.statements.get(at));
+                    let has_variant = failed.is_some_and(|(it, _)| variants::after(self, it, &error).is_some());
+                    if !has_variant && error.message() != CANNOT_SEND {
+                        return Err(error);
+                    }
                 }
                 // The results may have included pending commits, which can still be lost.
                 Err(error)
@@ -102,10 +108,7 @@ impl Session {
         *answers = Answers::default();
         // A retry may have found an older leader, which would ignore the conditions.
         if !self.can_send(whole) {
-            return Err(Failed::Refused(Error::sql(
-                code::ERROR as i32,
-                "the statements cannot travel together",
-            )));
+            return Err(Failed::Refused(Error::sql(code::ERROR as i32, CANNOT_SEND)));
         }
         self.leader.exec_whole(effect, whole, answers, deadline)
     }
