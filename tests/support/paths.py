@@ -2,6 +2,7 @@
 
 import fcntl
 import os
+import runpy
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -16,6 +17,7 @@ _FOLDERS = [str(ROOT / folder) for folder in ("tests", "bindings/python", "tests
 _inherited = [folder for folder in os.environ.get("PYTHONPATH", "").split(os.pathsep) if folder and folder not in _FOLDERS]
 sys.path += [folder for folder in _FOLDERS if folder not in sys.path]
 os.environ.update(DQLITEPY_LIBRARY=str(LIBRARY), PYTHONPATH=os.pathsep.join(_FOLDERS + _inherited))
+runpy.run_path(str(ROOT / "tests/support/installed/sitecustomize.py"))  # as in child processes
 
 
 @contextmanager
