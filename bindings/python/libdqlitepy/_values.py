@@ -18,6 +18,8 @@ PARSE_COLNAMES = 2
 """For `detect_types`: so do columns that are named like "at [timestamp]"; the brackets are no part of their names."""
 
 adapters: dict[type, Callable[..., object]] = {}
+# These have a form of their own, although a bool is an int and a datetime is a date.
+_PLAIN = {type(None), bool, int, float, str, bytes, datetime.datetime, datetime.date, datetime.time}
 
 
 def register_adapter(type_: type, adapter: Callable[..., object], /) -> None:
@@ -25,12 +27,14 @@ def register_adapter(type_: type, adapter: Callable[..., object], /) -> None:
     adapters[type_] = adapter
 
 
-def storable(value: object) -> Stored:
+def storable(value: object, adapts: bool = True) -> Stored:
     """Returns the value as SQLite stores it. The result is immutable, so the caller may reuse what it has passed."""
-    if adapters and (adapter := adapters.get(type(value))):
+    if adapts and adapters and (adapter := adapters.get(type(value))):
         value = adapter(value)
         if not isinstance(value, Stored) and adapters.get(type(value), adapter) is not adapter:
             return storable(value)
+    elif adapts and adapters and type(value) not in _PLAIN:
+        return _without_adapter(value)
     if value is None or isinstance(value, float):
         return value
     if isinstance(value, int):  # bool, too
@@ -44,10 +48,24 @@ def storable(value: object) -> Stored:
     if isinstance(value, bytes | bytearray | memoryview):
         return bytes(value)
     if isinstance(value, datetime.datetime):
+        if value != value:  # noqa: PLR0124 (pandas.NaT is a datetime that equals nothing)
+            raise errors.ProgrammingError(f"{value!r} is no time: pass None, or call register_adapter for its type")
         return value.isoformat(" ")
     if isinstance(value, datetime.date | datetime.time):
         return value.isoformat()
     raise errors.ProgrammingError(f"a parameter of type {type(value).__name__!r} is not supported; see register_adapter")
+
+
+def _without_adapter(value: object) -> Stored:
+    """An adapter applies only to its very type. A column must not silently get a second form from a subclass."""
+    stored = storable(value, adapts=False)
+    base = next((it for it in type(value).__mro__ if it in adapters or it in _PLAIN), None)
+    if base and base in adapters and storable(adapters[base](value), adapts=False) != stored:
+        raise errors.ProgrammingError(
+            f"the adapter for {base.__name__!r} does not apply to its subclass {type(value).__name__!r}, which would be stored "
+            "in another form: call register_adapter for the subclass too"
+        )
+    return stored
 
 
 _EPOCH = datetime.datetime(1970, 1, 1, tzinfo=datetime.timezone.utc)

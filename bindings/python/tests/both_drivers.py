@@ -31,7 +31,10 @@ class Threads:
 
 class Tasks(Threads):
     async def call(self, function, *, elsewhere):
-        return await (asyncio.create_task(function(self.shared)) if elsewhere else function(self.shared))
+        async def helper():
+            return await function(self.shared)
+
+        return await (asyncio.create_task(helper()) if elsewhere else helper())
 
     @staticmethod
     def rows(it, sql):

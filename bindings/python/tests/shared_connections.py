@@ -8,14 +8,13 @@ import pytest
 from support import wait_until
 
 import libdqlitepy as db
-from libdqlitepy import _turns, aio
+from libdqlitepy import aio
 
 INSERT = "INSERT INTO t VALUES (?)"
 
 
 @pytest.fixture(autouse=True)
-def other(node, database, monkeypatch):
-    monkeypatch.setattr(_turns, "PATIENCE_S", 600)
+def other(node, database):
     with closing(db.connect(node, database, autocommit=True, busy_timeout=0)) as other:
         other.execute("CREATE TABLE t (a NOT NULL)")
         yield other

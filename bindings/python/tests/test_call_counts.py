@@ -17,9 +17,9 @@ ROWS = [(number, "text") for number in range(100)]
 LOADS = {
     "by key": (lambda it: it.execute(SELECT, (1,)).fetchone(), {"native": 9, "ctypes": 19}),
     "fetchall": (lambda it: it.execute("SELECT * FROM t").fetchall(), {"native": 29, "ctypes": 37}),
-    "insert": (lambda it: it.execute(INSERT, ROWS[0]), {"native": 13, "ctypes": 21}),
-    "commit": (lambda it: (it.execute(INSERT, ROWS[0]), it.commit()), {"native": 19, "ctypes": 28}),
-    "executemany": (lambda it: it.executemany(INSERT, ROWS), {"native": 28, "ctypes": 730}),
+    "insert": (lambda it: it.execute(INSERT, ROWS[0]), {"native": 13, "ctypes": 22}),
+    "commit": (lambda it: (it.execute(INSERT, ROWS[0]), it.commit()), {"native": 19, "ctypes": 29}),
+    "executemany": (lambda it: it.executemany(INSERT, ROWS), {"native": 28, "ctypes": 731}),
 }
 
 
@@ -49,9 +49,10 @@ def table(steps, connection):
 @pytest.mark.parametrize("load", LOADS)
 def test_blocking_calls(steps, connection, load):
     run, most = LOADS[load]
-    run(connection)
+    context = Context()  # without the leases that other tests have left in this thread
+    context.run(run, connection)
     with calls_of_driver() as calls:
-        Context().run(run, connection)  # without the leases that other tests have left in this thread
+        context.run(run, connection)
     assert 0 < len(calls) <= most[steps], calls
 
 

@@ -16,6 +16,7 @@ from support import CLIENT_TIMEOUT, before_timer, run_python, wait_until
 from support.seeds import chosen_seed
 
 import libdqlitepy as db
+from libdqlitepy import _values
 
 UTC = datetime.timezone.utc
 TIMES = [
@@ -217,13 +218,46 @@ def test_wrong_calls_are_refused(connection, node):
             call()
 
 
+def test_a_keyword_may_name_a_common_table(connection):
+    assert connection.execute("WITH replace AS (SELECT 7) SELECT * FROM replace").fetchall() == [(7,)]
+    assert not connection.in_transaction
+
+
+def test_a_value_that_would_get_a_wrong_form_is_refused(connection, monkeypatch):
+    class NotATime(datetime.datetime):
+        """As pandas.NaT, it equals nothing."""
+
+        __hash__ = datetime.datetime.__hash__
+
+        def __ne__(self, _):
+            return True
+
+    class Timestamp(datetime.datetime):
+        pass
+
+    def form(value):
+        return connection.execute("SELECT ?", [value]).fetchone()[0]
+
+    with pytest.raises(db.ProgrammingError, match="pass None"):
+        form(NotATime(1, 1, 1))
+    monkeypatch.setitem(_values.adapters, datetime.date, datetime.date.toordinal)
+    monkeypatch.setitem(_values.adapters, int, str)
+    assert (form(Timestamp(2020, 1, 2)), form(True)) == ("2020-01-02 00:00:00", 1)
+    monkeypatch.setitem(_values.adapters, datetime.datetime, str)
+    assert form(Timestamp(2020, 1, 2)) == "2020-01-02 00:00:00"
+    monkeypatch.setitem(_values.adapters, datetime.datetime, datetime.datetime.isoformat)
+    with pytest.raises(db.ProgrammingError, match="register_adapter for the subclass"):
+        form(Timestamp(2020, 1, 2))
+
+
 def test_threads_share_a_connection(connection):
-    connection.execute("CREATE TABLE t (a)")
+    connection.executescript("CREATE TABLE t (a)")
 
     def write(worker):
         for number in range(50):
             connection.execute("INSERT INTO t VALUES (?)", [worker * 100 + number])
             assert connection.execute("SELECT ?", [worker]).fetchall() == [(worker,)]
+        connection.commit()
 
     threads = [threading.Thread(target=write, args=[worker]) for worker in range(8)]
     for thread in threads:

@@ -1,6 +1,7 @@
 """A program catches a failed INSERT, reads a counter and raises it, while other requests take its lock between any two steps.
 
-Any thread or task may run each step. No update may be lost, and nobody may be refused unless the lock was taken.
+Under check_same_thread=False, any thread or task may run each step.
+No update may be lost, and nobody may be refused unless the lock was taken.
 """
 
 import asyncio
@@ -68,7 +69,7 @@ class Round:
                 self.is_taken, self.count = True, self.count + 1
                 self.steps.append(form)
                 transaction = self.driver.shared._turns.empty
-                transaction.announced_at = max(transaction.announced_at - 2, 0)  # the leader would wait that long
+                transaction.offered_at = max(transaction.offered_at - 2, 0)  # the leader would wait that long
                 self.outsider(f"BEGIN; {RAISE}; PRAGMA user_version = {self.count}; COMMIT")
             elif self.dice.random() < 0.3:
                 with pytest.raises(db.IntegrityError):
@@ -184,7 +185,7 @@ def test_no_update_is_lost(node, database, other, *, monkeypatch, driver, has_ou
     for name in ("_GRACE_S", "_GRACE_AFTER_READ_S"):
         monkeypatch.setattr(empty, name, 0)
     other.execute(INSERT, [0])
-    asyncio.run(connected(work, driver, node, database, replay=setting == "replay"))
+    asyncio.run(connected(work, driver, node, database, replay=setting == "replay", check_same_thread=False))
 
 
 @pytest.mark.parametrize(("driver", "fails_inside"), [(Threads, False), (Threads, True), (Tasks, False)])

@@ -1,7 +1,7 @@
 """A program catches a failed INSERT, reads a counter in a snapshot, loses its connection, and raises the counter.
 
 It may continue its transaction first, and other requests make calls that store nothing.
-A replay cannot check the snapshot, so it must not hide the lost lock.
+A replay cannot check the snapshot, so a transaction whose first change has failed is never replayed.
 """
 
 import asyncio
@@ -122,7 +122,7 @@ def test_no_replay_hides_a_lost_lock(cutter, database, driver, read):
             assert rows == [(count,)]
         elif reads:
             assert await call(lambda it: read(it, step, overlaps), elsewhere=False) == [(count,)]
-        elif not is_elsewhere:  # the caller's own calls keep the replay
+        elif not is_elsewhere:
             with suppress(db.IntegrityError, db.ProgrammingError):
                 await call(lambda it: getattr(it, step[0])(*step[1:]), elsewhere=False)
         if is_cut:
@@ -131,12 +131,12 @@ def test_no_replay_hides_a_lost_lock(cutter, database, driver, read):
         try:
             await call(lambda it: it.execute(f"UPDATE t SET a = {count if reads else 'a'} + 1"), elsewhere=False)
         except db.TransactionLostError:
-            assert (is_cut, reads) == (True, True), step
+            assert is_cut, step
             await call(lambda it: it.rollback(), elsewhere=False)
             return "refused", 1
         await call(lambda it: it.commit(), elsewhere=False)
         assert not (is_cut and reads), (step, overlaps, own)
-        return ("replayed", 2) if is_cut else ("stored", 1)
+        return ("begun again", 2) if is_cut else ("stored", 1)
 
     async def work(shared):
         dice, outcomes, count = random.Random(chosen_seed(1)), Counter(), 0
@@ -145,10 +145,10 @@ def test_no_replay_hides_a_lost_lock(cutter, database, driver, read):
             outcomes[outcome] += 1
             count += growth
             assert outsider(cutter, database, "") == [count]
-        assert set(outcomes) == {"stored", "refused", "replayed"}
+        assert set(outcomes) >= {"stored", "refused"}
 
     outsider(cutter, database, CREATE)
-    asyncio.run(connected(work, driver, None, database, addresses=[cutter.address], replay=True))
+    asyncio.run(connected(work, driver, None, database, addresses=[cutter.address], replay=True, check_same_thread=False))
 
 
 def start(coroutine):
@@ -191,12 +191,12 @@ def test_neither_a_queue_nor_a_cancellation_allows_the_replay(cutter, database, 
             await shared.execute(f"UPDATE t SET a = {seen + 1}")
 
     outsider(cutter, database, CREATE)
-    asyncio.run(connected(work, Tasks, None, database, addresses=[cutter.address], replay=True))
+    asyncio.run(connected(work, Tasks, None, database, addresses=[cutter.address], replay=True, check_same_thread=False))
 
 
-def test_forbidding_the_replay_starts_no_snapshot(cutter, database):
+def test_offering_the_lock_starts_no_snapshot(cutter, database):
     outsider(cutter, database, CREATE)
-    with closing(db.connect(addresses=[cutter.address], database=database)) as connection:
+    with closing(db.connect(addresses=[cutter.address], database=database, check_same_thread=False)) as connection:
         connection.execute("CREATE TEMP TABLE own (a NOT NULL)")
         with pytest.raises(db.IntegrityError):
             connection.execute("INSERT INTO own VALUES (NULL)")
@@ -243,7 +243,7 @@ def test_a_read_after_a_failure_needs_no_thread_of_the_loop(cutter, database):
         await shared.commit()
 
     outsider(cutter, database, CREATE)
-    asyncio.run(connected(work, Tasks, None, database, addresses=[cutter.address], replay=True))
+    asyncio.run(connected(work, Tasks, None, database, addresses=[cutter.address], replay=True, check_same_thread=False))
 
 
 def test_a_failure_leaves_the_replay_of_a_later_transaction_block(cutter, database):

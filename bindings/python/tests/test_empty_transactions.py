@@ -176,7 +176,6 @@ def test_the_statement_rollback_ends_a_loss_as_the_method_does(connection, other
         pool.submit(connection.run_transaction, lambda it: it.execute("DELETE FROM t")).result()
         with pytest.raises(db.OperationalError):
             pool.submit(connection.execute, INSERT, [7]).result()
-        pool.submit(connection.execute, INSERT, [7]).result()
     connection.execute("ROLLBACK")
     connection.execute(INSERT, [1])
     connection.commit()

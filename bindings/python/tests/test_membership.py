@@ -61,7 +61,8 @@ def test_who_may_write_after_a_failed_gather(other, run, form, late):
             if late == "task":
                 return await shared.execute(INSERT, [1])
             context = leaked[0] if late == "stranger" else copy_context()
-            return await context.run(asyncio.create_task, shared.execute(INSERT, [1]))
+            await context.run(asyncio.create_task, shared.execute(INSERT, [1]))
+            return await context.run(asyncio.create_task, shared.commit())
 
         async def halves(_):
             leaked.append(copy_context())  # as for a socket or a timer
@@ -88,7 +89,7 @@ def test_failures_without_tasks_of_their_own_search_no_tasks(run, monkeypatch):
         await asyncio.gather(*(write_async(it, 1, None) for it in blocks), return_exceptions=True)
 
     searched = []
-    monkeypatch.setattr(membership, "_context_of", searched.append)
+    monkeypatch.setattr(membership.Membership, "_mark_tasks", lambda *it: searched.append(it))
     run(work)
     assert searched == []
 

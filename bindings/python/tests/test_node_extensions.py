@@ -93,7 +93,7 @@ def test_a_blocked_function_does_not_stall_the_node(sample, address, tmp_path, s
     ours, theirs = socket.socketpair()
     ours.settimeout(60)
     with theirs, db.Node(address, tmp_path, extensions=[sample]) as node, ThreadPoolExecutor(1) as pool, ours:
-        connection = db.connect(node)
+        connection = db.connect(node, check_same_thread=False)
         connection.executescript("CREATE TABLE t (a)")
         for _ in range(100):
             connection.execute(sql, [-1])

@@ -148,7 +148,7 @@ class Reference:
 
 class Driver:
     def __init__(self, node, database):
-        self.connection = self.reader = self.call(self.connect(node, database))
+        self.connection = self.reader = self.call(self.connect(node, database, check_same_thread=False))
 
     connect = staticmethod(db.connect)
 

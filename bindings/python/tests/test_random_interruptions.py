@@ -193,6 +193,7 @@ class Program:
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("interruption", ["nested", "ctrl_c"])
 def test_calls_are_interrupted_at_any_bytecode(steps, connection, observer, interruption, seed):
+    connection._turns.allows_handover = True  # another thread checks the uncommitted rows
     program = Program(connection, observer, random.Random(chosen_seed(f"{interruption} {seed}")))
     with ThreadPoolExecutor(1) as other_thread:
         for step in range(STEPS):
@@ -324,7 +325,7 @@ def test_tasks_are_cancelled_at_any_await(steps, node, database, observer, seed)
         return task.cancelled()
 
     async def main():
-        async with aio.connect(node, database) as connection:
+        async with aio.connect(node, database, check_same_thread=False) as connection:
             return [await step(connection, f"v{number}") for number in range(STEPS // 2)]
 
     assert sum(asyncio.run(main())) > STEPS / 5

@@ -18,15 +18,10 @@ from libdqlitepy._library import check, lib
 
 other, pool, run = shared_connections.other, shared_connections.pool, shared_connections.run  # fixtures
 
-ALL = "SELECT a FROM t"
+ALL, LOCAL_READS = "SELECT a FROM t", "dqlitepy_node_linearizable_reads_total"
 VERSION = "SELECT * FROM pragma_data_version"  # a read-only transaction allows no PRAGMA statement
 WIDE = "WITH RECURSIVE n(i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM n LIMIT 50) SELECT i, zeroblob(30000) FROM n"
 ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 0 UNION ALL SELECT i FROM n) SELECT count(*) FROM n"
-VIEWS = """
-    CREATE VIEW latest AS SELECT a, changes() FROM t WHERE rowid >= last_insert_rowid() -- comment
-    ; CREATE VIEW "the ""outer"" one"("as", n) AS WITH own AS (SELECT * FROM main.[Latest]) SELECT * FROM own;
-    CREATE VIEW exchanges AS SELECT a FROM t
-"""
 
 
 def in_snapshot(connection, sql=ALL):
@@ -213,79 +208,55 @@ def test_the_name_of_a_counter_does_not_take_a_query_out_of_its_snapshot(connect
         assert tx.execute(sql).fetchall() == []
 
 
-@pytest.mark.parametrize(
-    "sql",
-    [
-        "SELECT a, changes(), CHANGES ( /* ) */ ), 'changes()', 1 AS \"changes()x\" FROM t",
-        "SELECT a, 1-last_insert_rowid() FROM t WHERE rowid >= last_insert_rowid()",
-        "SELECT * FROM (SELECT[changes](), `total_changes`()n FROM t) ORDER BY total_changes()",
-        "VALUES (total_changes(), 1 IN t, last_insert_rowid() IN t)",
-        "SELECT a, (SELECT count(*) FROM main.pragma_data_version()), changes() FROM t",
-        "/**/with recursive n AS (SELECT a FROM t) SELECT a, pragma_data_version.data_version > 0 FROM n, pragma_data_version",
-        "SELECT *, a, 'latest', total_changes() FROM latest; -- comment",
-        'SELECT * FROM "main"."the ""outer"" one", exchanges ORDER BY 1, 3',
-        "WITH t(b) AS (VALUES (4)) SELECT b, latest.* FROM t, LATEST ORDER BY a DESC;",
-    ],
-)
-def test_a_snapshot_has_the_counters_of_its_connection(connection, other, pool, sql):
-    def result(it):
-        cursor = it.execute(sql)
-        return cursor.description, cursor.fetchall()
-
-    other.executescript(VIEWS)
-    connection.executescript("INSERT INTO t VALUES (7); INSERT INTO t (rowid, a) VALUES (9, 8), (-5, -5)")
-    expected = result(connection)
-    with connection.transaction(read_only=True) as tx:
-        assert len(stored(tx)) == 3
-        other.execute(INSERT, [1])
-        assert result(tx) == expected
-        pool.submit(write, connection.transaction(), 2).result()
-        assert result(connection) == expected
+@pytest.mark.parametrize("place", ["leader", "copy"])
+def test_a_snapshot_has_the_last_rowid_of_its_connection(steady, tmp_path, pool, place):
+    with db.Node(free_address(), tmp_path / "own", cluster=steady.addresses) as own:
+        local = db.connect(own, read_mode="leader" if place == "leader" else "linearizable")
+        local.executescript("CREATE TABLE t (a); CREATE VIEW latest AS SELECT last_insert_rowid()")
+        wait_until(lambda: place == "leader" or stored(local) or own.metrics()[LOCAL_READS]["samples"][0]["value"])
+        for number in range(1, 4):
+            write(local, number)
+            with local.transaction(read_only=True) as tx:
+                cursor = tx.execute("SELECT last_insert_rowid(*), * FROM latest")
+                assert (cursor.description[0][0], cursor.fetchall()) == ("last_insert_rowid(*)", [(number, number)])
+                if number == 2:  # from now on the spare has connections of its own
+                    assert pool.submit(stored, local).result() == [1, 2]
+            assert local.execute("SELECT last_insert_rowid()").fetchall() == [(number,)]
 
 
-def test_only_a_view_with_counters_waits_for_the_connection(connection, pool):
-    def rows_of(view):
-        return connection.execute(f"SELECT * FROM {view}").fetchall()
-
-    connection.executescript(VIEWS)
-    write(connection, 7, 8)
-    for _ in range(2):
-        with connection.transaction():
-            assert pool.submit(rows_of, "exchanges").result() == [(7,), (8,)]
-            waiting = queued(connection, pool, rows_of, "latest")
-        assert waiting.result() == [(8, 1)]
+@pytest.mark.parametrize("sql", ["SELECT changes()", "SELECT a, [TOTAL_changes] ( ) FROM t", VERSION])
+def test_a_snapshot_refuses_the_other_counters(connection, pool, sql):
+    write(connection, 7)
+    with pytest.raises(db.ProgrammingError, match="outside the read-only transaction"):
+        in_snapshot(connection, sql)
+    with connection.transaction():
+        waiting = queued(connection, pool, connection.execute, sql)
+    assert waiting.result().fetchone()[-1] >= 1
 
 
-def test_a_tasks_snapshot_has_the_counters_too(run):
+def test_a_client_without_concurrent_calls_needs_one_session(node, database, connection, run):
+    def sessions():
+        with db.Client([node.address]) as client:
+            return sum(it.database == database for it in client.sessions().sessions) - 1  # without `other`
+
     async def work(shared):
-        await shared.executescript(VIEWS)
-        await write_async(shared, 7, 8)
-        shared.row_factory = db.Row
         async with shared.transaction(read_only=True) as tx:
-            assert (await tx.execute_fetchall(VERSION))[0]["data_version"]
-            assert [tuple(row) for row in await tx.execute_fetchall("SELECT * FROM latest")] == [(8, 1)]
-            assert (await shared.state()).in_transaction
-            return await tx.execute_fetchall("SELECT a, changes() FROM t WHERE rowid = last_insert_rowid() - ?", [1])
+            assert (await tx.execute_fetchall(ALL), sessions()) == ([(0,), (1,), (2,)], 2)
 
-    assert [dict(row) for row in run(work)] == [{"a": 7, "changes()": 1}]
+    for number in range(3):
+        write(connection, number)
+        with connection.transaction(read_only=True) as tx:
+            assert (stored(tx)[-1], sessions()) == (number, 1)
+        assert (connection.execute("SELECT total_changes()").fetchall(), sessions()) == ([(number + 1,)], 1)
+    run(work)
 
 
-def test_a_data_version_stands_for_one_state(connection, other, pool):
-    def use_cache():
-        rows = stored(connection)
-        assert cache.setdefault(connection.execute(VERSION).fetchone(), rows) == rows
-
-    def overtaken():
-        stored(connection)
-        other.execute(INSERT, [1])
-        use_cache()
-        assert connection.execute(VERSION).fetchone() in cache
-        pool.submit(write, connection.transaction(read_only=True), then=use_cache).result()
-
-    cache = {}
-    for _ in range(3):
-        write(connection.transaction(read_only=True), then=overtaken)
-        use_cache()
+def test_a_replaced_spare_leaves_its_connection_alone(connection, other):
+    in_snapshot(connection)
+    connection.execute(INSERT, [1])
+    connection._spares.close()
+    connection.commit()
+    assert stored(other) == [1]
 
 
 def write_on_spare(connection, value):
@@ -313,3 +284,17 @@ def test_a_spare_has_the_restriction_of_its_connection(connection, other):
     with pytest.raises(db.OperationalError) as refusal:
         write_on_spare(connection, 2)
     assert (refusal.value.sqlite_errorname, stored(other)) == ("SQLITE_READONLY", [1])
+
+
+def test_bounded_reads_work_without_a_majority(three, tmp_path):
+    with db.Node(free_address(), tmp_path / "own", cluster=three.addresses) as own:
+        local = db.connect(own, read_mode="bounded:600000", timeout=2)
+        with closing(db.connect(own)) as writer:
+            writer.executescript("CREATE TABLE t AS SELECT 1 AS a")
+        wait_until(lambda: stored(local) and own.metrics()["dqlitepy_node_bounded_reads_total"]["samples"][0]["value"])
+        for node in three.nodes:
+            node.kill()
+        assert in_snapshot(local, "SELECT a + 1 FROM t") == [(2,)]
+        with pytest.raises(db.OperationalError):
+            write(local.transaction(), 9)
+        assert (stored(local), in_snapshot(local)) == ([1], [(1,)])

@@ -6,7 +6,7 @@ import itertools
 import re
 import threading
 import time
-from contextlib import ExitStack, nullcontext, suppress
+from contextlib import ExitStack, closing, nullcontext, suppress
 from contextvars import Context, copy_context
 from functools import partial
 
@@ -28,75 +28,44 @@ other, pool, run = shared_connections.other, shared_connections.pool, shared_con
 # -- blocks
 
 
-def test_blocks_wait_and_other_calls_do_not(connection, other, pool):
+def test_blocks_and_other_calls_wait(connection, other, pool):
     with connection:
         connection.execute(INSERT, [1])
         failing, second = queued(connection, pool, write, connection, 9, None), queued(connection, pool, write, connection, 3)
-        pool.submit(connection.execute, INSERT, [2]).result()
-    assert (type(failing.exception()), second.result(), stored(other)) == (db.IntegrityError, None, [1, 2, 3])
+        bare = queued(connection, pool, lambda: connection.execute(INSERT, [2]) and connection.commit())
+    second.result(), bare.result()
+    assert (type(failing.exception()), sorted(stored(other))) == (db.IntegrityError, [1, 2, 3])
 
 
-def test_a_block_that_waits_for_its_threads_is_taken_over_with_a_warning(connection, other, pool, monkeypatch):
-    def fail_in(context):
-        pool.submit(context.run, write, connection, None).exception()
-
-    monkeypatch.setattr(_turns, "PATIENCE_S", 0.05)
-    with pytest.warns(RuntimeWarning, match="taken over"):
-        write(connection, 1, then=lambda: pool.submit(write, connection, 2).result())
-    with pytest.warns(RuntimeWarning, match="taken over"), pytest.raises(db.OperationalError, match="rolled this block"):
-        # Free-threaded Python records warnings by their context.
-        write(connection, 3, then=partial(fail_in, copy_context()))
-    assert stored(other) == [1, 2]
+def test_a_block_that_waits_for_its_threads_is_not_taken_over(connection, other, pool):
+    connection._timeout = 0.05  # of the driver's waits alone
+    for context in (Context, copy_context):
+        with pytest.raises(db.RetryError, match="check_same_thread"):
+            write(connection, 1, then=lambda context=context: pool.submit(context().run, write, connection, 2).result())
+    assert stored(other) == []
 
 
 @pytest.mark.parametrize("sql", [None, "ROLLBACK", "INSERT OR ROLLBACK INTO t VALUES (NULL)"])
-def test_a_block_learns_of_a_rollback_from_outside(connection, other, pool, sql):
-    call = (connection.execute, sql) if sql else (connection.rollback,)
-    with pytest.raises(db.OperationalError, match="rolled this block"):
-        write(connection, 1, then=lambda: pool.submit(*call).exception())
-    write(connection, 2)
+def test_a_block_learns_of_a_rollback_after_a_handover(node, database, other, pool, sql):
+    with closing(db.connect(node, database, check_same_thread=False)) as connection:
+        call = (connection.execute, sql) if sql else (connection.rollback,)
+        with pytest.raises(db.OperationalError, match="rolled this block"):
+            write(connection, 1, then=lambda: pool.submit(*call).exception())
+        write(connection, 2)
     assert stored(other) == [2]
 
 
-def test_an_owner_that_encloses_blocks_or_needs_their_thread_is_not_awaited(connection, other, run):
-    async def with_blocking_driver():
+def test_a_block_whose_owner_needs_its_thread_fails_at_once(connection, other):
+    async def block(value):
         with connection:
-            connection.execute(INSERT, [4])
+            connection.execute(INSERT, [value])
             await asyncio.sleep(0)
 
-    async def work(shared):
-        async with shared:
-            await shared.execute(INSERT, [1])
-            await asyncio.gather(write_async(shared, 2, 2), write_async(shared, 3, 3))
-        await asyncio.gather(with_blocking_driver(), with_blocking_driver())
+    async def main():
+        return await asyncio.gather(block(1), block(9), return_exceptions=True)
 
-    run(work)
-    assert stored(other) == [1, 2, 2, 3, 3, 4, 4]
-
-
-def test_busy_readers_do_not_prevent_a_takeover(other, run, monkeypatch):
-    async def work(shared):
-        outside = copy_context()
-        async with shared:
-            await shared.execute(INSERT, [1])
-            waiting = outside.run(asyncio.create_task, write_async(shared, 2))
-            await Context().run(asyncio.create_task, read(shared, waiting))
-            await waiting
-
-    class SlowValue:
-        """Time passes only inside the driver."""
-
-    async def read(shared, waiting):
-        while not waiting.done():
-            await shared.execute_fetchall("SELECT ?", [SlowValue()])
-
-    ticks = []
-    db.register_adapter(SlowValue, ticks.append)
-    monkeypatch.setattr(_turns, "monotonic", lambda: len(ticks))
-    monkeypatch.setattr(_turns, "PATIENCE_S", 3)
-    with pytest.warns(RuntimeWarning, match="taken over"):
-        run(work)
-    assert stored(other) == [1, 2]
+    first, second = asyncio.run(main())
+    assert (first, "libdqlitepy.aio" in str(second), stored(other)) == (None, True, [1])
 
 
 @pytest.mark.parametrize("form", ["block", "transaction"])
@@ -207,8 +176,7 @@ def test_each_form_nests_by_a_savepoint(connection, other, autocommit):
     assert stored(other) == [0, 1, 2]
 
 
-def test_others_wait_until_their_timeout_and_take_nothing_over(connection, other, pool, monkeypatch):
-    monkeypatch.setattr(_turns, "PATIENCE_S", 0)
+def test_others_wait_until_their_timeout_and_take_nothing_over(connection, other, pool):
     connection._timeout = 0.05  # of the driver's waits alone
     calls = [(connection.state,), (connection.commit,), (connection.rollback,), (connection.reset,), (write, connection, 9)]
     with connection.transaction() as tx:

@@ -19,7 +19,7 @@ from turns_model import SCHEMA, Request, RoughRequest, check
 from web_servers import UVICORN, WebServer, needs_uvicorn
 
 import libdqlitepy as db
-from libdqlitepy import _turns, aio
+from libdqlitepy import aio
 
 REQUESTS, CLIENTS, SEED = int(os.environ.get("DQLITEPY_TEST_REQUESTS", "300")), 8, chosen_seed(1)
 
@@ -64,8 +64,7 @@ def in_threads(cluster, ask):
 
 
 @pytest.fixture(params=["replay", *(pytest.param(it, marks=pytest.mark.long) for it in ("no_replay", "embedded"))])
-def options(request, three, monkeypatch, tmp_path):
-    monkeypatch.setattr(_turns, "PATIENCE_S", 600)  # a busy machine must cause no takeover
+def options(request, three, tmp_path):
     if request.param == "embedded":
         with db.Node(free_address(), tmp_path / "own", cluster=three.addresses) as own:
             yield {"database": "app.db", "node": own, "read_mode": "linearizable", "replay": True}
@@ -101,7 +100,7 @@ def test_tasks(three, options):
         asyncio.run(main())
 
 
-def test_threads_that_leave_things_behind(three, monkeypatch):
+def test_threads_that_leave_things_behind(three):
     def ask(number):
         request = RoughRequest(SEED, number, litters[number % CLIENTS])
         try:
@@ -110,7 +109,6 @@ def test_threads_that_leave_things_behind(three, monkeypatch):
             return request.outcome(error)
         return request.outcome()
 
-    monkeypatch.setattr(_turns, "PATIENCE_S", 600)
     litters = [[] for _ in range(CLIENTS)]
     with closing(db.open("app.db", cluster=three.addresses)) as shared, ThreadPoolExecutor(2) as helpers:
         in_threads(three, ask)
@@ -128,24 +126,22 @@ async def rough_client(shared, numbers, told, pause=None):
 
 
 @pytest.mark.parametrize("clients", [2, 3])
-def test_tasks_whose_queue_is_often_empty(node, database, connection, monkeypatch, clients):
+def test_tasks_whose_queue_is_often_empty(node, database, connection, clients):
     async def main():
         async with aio.connect(node, database) as shared:
             await asyncio.gather(*(rough_client(shared, range(first, REQUESTS, clients), told, 0) for first in range(clients)))
 
-    monkeypatch.setattr(_turns, "PATIENCE_S", 600)
     told = {}
     connection.executescript(SCHEMA)
     asyncio.run(main())
     check(connection, told, 0, clients, sum(RoughRequest(SEED, number, []).fails_outside for number in told))
 
 
-def test_tasks_that_leave_things_behind(three, monkeypatch):
+def test_tasks_that_leave_things_behind(three):
     async def main():
         async with aio.open("app.db", cluster=three.addresses) as shared:
             await asyncio.gather(*(rough_client(shared, numbers(first), told) for first in range(CLIENTS)))
 
-    monkeypatch.setattr(_turns, "PATIENCE_S", 600)
     with failovers(three) as (told, numbers):
         asyncio.run(main())
 
@@ -153,7 +149,6 @@ def test_tasks_that_leave_things_behind(three, monkeypatch):
 PRELUDE = """
 import json, libdqlitepy
 from turns_model import Request
-libdqlitepy._turns.PATIENCE_S = 600
 SEED, MEMBERS = {seed}, {members}
 db = libdqlitepy.open("app.db", cluster=MEMBERS)
 

@@ -18,6 +18,7 @@ ROWS = "WITH RECURSIVE n(i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM n LIMIT ?) 
 @pytest.mark.parametrize("in_transaction", [False, True])
 def test_threads_drop_unfinished_cursors(connection, in_transaction):
     if in_transaction:
+        connection._turns.allows_handover = True
         connection.begin()
     with ThreadPoolExecutor(4) as threads:
         assert set(threads.map(lambda _: connection.execute(ROWS, [12]).fetchone()[0], range(100))) == {0}

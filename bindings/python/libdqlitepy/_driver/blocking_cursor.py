@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Any, TypeVar
 
-from libdqlitepy import _steps, _turns
+from libdqlitepy import _steps
 from libdqlitepy._binding.closer import Closer
 from libdqlitepy._driver.blocking import Batch, BlockingConnection, Reader, has_run
 from libdqlitepy._driver.cursor import BaseCursor
@@ -202,15 +202,12 @@ class BlockingCursor(BaseCursor):
 
     def _fetch(self, *, for_other: bool = False) -> None:
         """Takes the next rows. A failure is raised when those rows are fetched, and not by whoever else needs the session."""
-        began = _turns.monotonic()
         try:
             if self._take_page(for_other) == DONE:
                 self._close_rows()
         except Error as error:
             self._failure = error
             self._release_rows()
-        if (turns := self._source._turns).owner and not turns.running:
-            turns.note_time(turns.scopes.current(), began)
 
     def _buffer_all(self) -> None:
         while self._has_more():

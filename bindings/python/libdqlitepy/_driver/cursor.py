@@ -55,7 +55,10 @@ class BaseCursor:
 
     @property
     def lastrowid(self) -> int | None:
-        """The id of the row that the latest statement has inserted; None after any other statement, and with RETURNING."""
+        """SQLite's last_insert_rowid() after an INSERT that has changed rows; None otherwise, and with RETURNING.
+
+        After an upsert that updates, and for a table WITHOUT ROWID, that is an earlier statement's row. Use RETURNING there.
+        """
         if self._lastrowid is None and self._has_id_in_sqlite3:
             warn(NO_LASTROWID)
         return self._lastrowid

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import itertools
 from contextlib import suppress
 from functools import partial
 
@@ -11,9 +10,7 @@ from libdqlitepy._driver.cursor import BaseCursor
 from libdqlitepy._driver.procedures import Steps, procedure
 from libdqlitepy._driver.session import Session
 from libdqlitepy._driver.spares import FOR_SNAPSHOTS
-from libdqlitepy._row import description_of
-from libdqlitepy._sql.counters import ALL_VIEWS, DATA_VERSION, FilledQuery, View, counters_of, counting_views, with_views
-from libdqlitepy._sql.statement import Parameters, kind_of
+from libdqlitepy._sql.statement import Parameters
 from libdqlitepy._turns import messages
 from libdqlitepy._turns.scopes import Level, Purpose, Snapshot, read_only_error
 
@@ -22,9 +19,6 @@ _NO_SPARE = (
     f"{FOR_SNAPSHOTS} read-only transactions have stayed open on this connection for {{:g}} s: close the generators that "
     "have them, or use another connection"
 )
-# Each snapshot gets a new one, above those of sessions, so that no cache misses a change: two sessions can have the same
-# version for different data, and the connection's may be newer than the snapshot.
-_data_versions = itertools.count(2**52)
 
 
 def may_use_spare(main: Session, named: Level | None, purpose: Purpose, sql: object = None) -> bool:
@@ -43,70 +37,15 @@ def execute(main: Session, cursor: BaseCursor, sql: str, parameters: Parameters)
         if snapshot and source is not main and not (snapshot.spare and source._in_transaction):
             snapshot.lose()
             return False
-        yield from source._wait(cursor._execute(source, query.sql if query else sql, parameters))
-        if query and cursor.description:
-            cursor.description = description_of([query.original_name(column[0]) for column in cursor.description])
+        yield from source._wait(cursor._execute(source, sql, parameters))
         return True
 
     snapshot = main._turns.scopes.current(cursor._level).snapshot
-    query = None
-    if snapshot:
-        yield from main._forbid_replay()
-        yield from _forbid_replay_after_changes(main)
     if spare := snapshot.spare if snapshot else main._spares.at(main._spares.place_for_statement(), main):
         yield from main._wait(cursor._leave_source())
-        # Asking before each single query would double its cost. One that the spare has prepared has passed this check.
-        may_count = snapshot.views != {} if snapshot else sql not in spare._statements
-        if may_count and (views := (yield from spare._turn(_views_of, main, spare, snapshot, sql, purpose="fetch"))):
-            if snapshot:
-                sql = with_views(sql, views)
-            else:
-                spare = None
-    if snapshot and (names := counters_of(sql)):
-        if DATA_VERSION in names:
-            snapshot.counters.setdefault(DATA_VERSION, next(_data_versions))
-        for name in names.difference(snapshot.counters):
-            snapshot.counters.setdefault(name, (yield from main._turn(_counter_of, main, name, level=cursor._level)))
-        query = FilledQuery(sql, snapshot.counters)
-    if spare and (yield from spare._turn(run, spare, purpose="fetch")):
-        return
+        if (yield from spare._turn(run, spare, purpose="fetch")):
+            return
     yield from main._turn(run, main, level=cursor._level)
-
-
-@procedure
-def _forbid_replay_after_changes(main: Session) -> Steps[None]:
-    """Protects the read if other changes have followed a failed first one. Their writer may be waiting for this read.
-
-    So it asks for the database's version, which needs no turn. The library then never replays the open transaction, even if
-    that call fails.
-    """
-    empty = main._turns.empty
-    failure = empty.latest_failure()
-    if not empty.may_replay or failure == empty.settled_failure:
-        return
-    owner = main._turns.owner
-    # The end of a transaction with changes goes unnoticed, so this may be a later one, unless it has begun on its own.
-    if main._in_transaction and not (owner and (isinstance(owner, Level) or owner.attempt_depth)):
-        with suppress(errors.Error):
-            yield from main._wait(main._call_apart(main._database_version))
-    empty.settled_failure = failure
-
-
-@procedure
-def _views_of(main: Session, spare: Session, snapshot: Snapshot | None, sql: str) -> Steps[dict[str, View]]:
-    if not kind_of(sql).reads or (snapshot and not (snapshot.spare and spare._in_transaction)):
-        return {}
-    if (definitions := snapshot.views if snapshot else None) is None:
-        definitions = dict((yield from main._wait(main._rows_of(ALL_VIEWS, (), spare))))
-        if snapshot:
-            snapshot.views = definitions
-    return (yield from main._ask(counting_views(sql, definitions), spare)) if definitions else {}
-
-
-@procedure
-def _counter_of(main: Session, name: str) -> Steps[int]:
-    [(value,)] = yield from main._wait(main._rows_of(f"SELECT {name}()", ()))
-    return int(value)
 
 
 @procedure

@@ -6,20 +6,20 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from types import FrameType
-from typing import Any
+from typing import Any, cast
 
 from libdqlitepy import _steps, _turns, errors
 from libdqlitepy._driver import reads
 from libdqlitepy._driver.procedures import Pending, Steps, procedure
 from libdqlitepy._driver.session import Session
 from libdqlitepy._driver.whole import C, Statements, Whole
+from libdqlitepy._library import check, lib
 from libdqlitepy._sql.inquiries import schema_says_fail
-from libdqlitepy._sql.statement import Statement
+from libdqlitepy._sql.statement import Statement, says_fail
 from libdqlitepy._turns import callers, levels, messages
-from libdqlitepy._turns.empty import ANNOUNCEMENT, FORBID_REPLAY
 from libdqlitepy._turns.repeat import Repeats, refuse_open_transaction
-from libdqlitepy._turns.rules import END, PROBE, Verdict
-from libdqlitepy._turns.scopes import Call, Level, Scope
+from libdqlitepy._turns.rules import DROP, END, PROBE, Verdict
+from libdqlitepy._turns.scopes import Block, Call, Level, Scope
 
 
 class Transactions(Session):
@@ -29,9 +29,13 @@ class Transactions(Session):
         if self._turns.abandoned():
             yield from self._surely(self._undo_abandoned)
         while (verdict := self._turns.ask(call, in_transaction=self._in_transaction)) in (END, PROBE):
-            forbids_replay = call.purpose in ("read", "call") or self._turns.empty.must_forbid_replay(call)
-            if verdict is END or not (yield from self._announce_empty(forbids_replay=forbids_replay)):
+            if verdict is END or not (yield from self._offer_lock()):
                 yield from self._end_empty(tells=not call.ends_losses)
+        if verdict is DROP:
+            self._turns.has_dropped = call.purpose != "commit"  # the program may ignore the error of a helper
+            yield from self._surely(self._rollback)
+            self._turns.finish(self._session, True)
+            raise errors.ProgrammingError(messages.DROPPED)
         return verdict
 
     # -- transaction()
@@ -126,7 +130,7 @@ class Transactions(Session):
             scope.exits = 1
             yield from self._enter_level(scope, None)
         else:
-            scope = scopes.enter_block(scope)
+            self._turns.note_block(scope := scopes.enter_block(scope), self._session)
         if generator:
             scopes.note_generator(generator, scope)
 
@@ -158,7 +162,7 @@ class Transactions(Session):
         try:
             if scope:
                 # Under autocommit there is no second half. Nor is the work of a generator's caller that of the generator.
-                is_atomic = not self._autocommit or scope in turns.writers or scope.is_lost
+                is_atomic = not self._autocommit or scope is turns.outermost() or scope.is_lost
                 turns.scopes.fail(scope, keeps_members=is_atomic and not callers.is_closing_generator())
             if self._session:
                 yield from self._wait(self.rollback())
@@ -216,8 +220,8 @@ class Transactions(Session):
         yield from self._enter_block(None)
         try:
             try:
-                self._turns.claim(block := self._turns.scopes.current())
-                block.attempt_depth, block.has_changes = block.exits, False
+                block = self._turns.owner = cast("Block", self._turns.scopes.current())
+                block.attempt_depth, block.has_changes, block.writers = block.exits, False, {block.flow}
                 result = yield from self._wait(function(self))
             except BaseException:
                 yield from self._exit_block(None, True)
@@ -254,47 +258,36 @@ class Transactions(Session):
     @procedure
     def _note_failure(self, statement: Statement, error: BaseException) -> Steps[None]:
         empty, self._turns.wants_lock = self._turns.empty, False
-        if isinstance(error, errors.Error) and error.code:
-            is_empty = self._turns.note_refusal(statement, self._session)
-            if is_empty and error.code not in (errors.NOLEADER, errors.TIMEOUT):  # the call must not wait a second time
-                yield from self._announce_empty()
-        elif empty.attempt is statement and empty.failed and empty.may_replay and self._in_transaction:
-            try:  # a cancelled change counts as stored, but may have failed too
-                yield from self._surely(self._send_forbid_replay)
-            except errors.Error:
-                yield from self._end_empty(tells=False)
+        if isinstance(error, errors.Error) and error.code and self._turns.is_left_empty(statement, self._session):
+            said_fail = empty.says_fail
+            empty.note_failure(statement)
+            if not isinstance(error, errors.IntegrityError) or not (yield from self._may_keep_rows(statement)):
+                empty.says_fail = said_fail
+            if error.code not in (errors.NOLEADER, errors.TIMEOUT):  # the call must not wait a second time
+                yield from self._offer_lock()
         empty.attempt = empty.needs_row = None
 
     @procedure
-    def _send_forbid_replay(self) -> Steps[None]:
-        yield from self._wait(self._run(FORBID_REPLAY))
-
-    @procedure
-    def _announce_empty(self, *, forbids_replay: bool = False) -> Steps[bool]:
-        """Returns False if the transaction is lost, or has blocked others for too long."""
+    def _may_keep_rows(self, statement: Statement) -> Steps[bool]:
         try:
-            guard = yield from self._wait(self._ready(self._open(), True))
-            if self._turns.empty.is_open:
-                if forbids_replay:
-                    self._turns.empty.may_replay = not (yield from self._wait(self._try_sql(guard, FORBID_REPLAY)))
-                yield from self._wait(self._try_sql(guard, ANNOUNCEMENT))
+            # A query would start a snapshot in a transaction that has only touched temporary tables.
+            return says_fail(statement.sql) or (statement.target == "main" and (yield from self._ask(schema_says_fail())))
         except errors.Error:
-            self._turns.empty.announced_at = 0.0
-            return False
-        self._turns.empty.announced_at = _turns.monotonic()
-        return True
+            return True
 
     @procedure
-    def _forbid_replay(self) -> Steps[None]:
-        empty = self._turns.empty
-
-        @procedure
-        def forbid() -> Steps[None]:
-            if empty.is_open and not (yield from self._announce_empty(forbids_replay=True)):
-                yield from self._end_empty(tells=False)
-
-        if empty.failed and empty.may_replay:  # `is_open` is false while a further change runs, which may fail too
-            yield from self._turn(self._surely, forbid, purpose="fetch")
+    def _offer_lock(self) -> Steps[bool]:
+        """Returns False if the empty transaction is lost, or has blocked others for too long."""
+        empty, session = self._turns.empty, self._session
+        try:
+            yield from self._make_idle()
+            if empty.is_open:
+                yield from self._wait(self._call_apart(lambda: check(lib.dqlitepy_session_offer_lock(session))))
+        except errors.Error:
+            empty.offered_at = 0.0
+            return False
+        empty.offered_at = _turns.monotonic()
+        return True
 
     @procedure
     def _end_empty(self, *, tells: bool = True) -> Steps[None]:
@@ -302,11 +295,9 @@ class Transactions(Session):
 
         @procedure
         def end() -> Steps[None]:
-            hold, losers, says_fail = empty.give_up(), list(empty.failed), empty.says_fail
+            hold, losers = empty.give_up(), list(empty.failed.values()) if empty.says_fail else []
             try:
                 yield from self._rollback()
-                if not says_fail and not (yield from self._ask(schema_says_fail())):
-                    losers = []
             finally:
                 hold.has_lost_rows |= bool(losers)
                 turns.untold.update(dict.fromkeys(losers, messages.ROWS_LOST))

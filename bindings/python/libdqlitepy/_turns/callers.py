@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import gc
 import sys
 import threading
 import weakref
+from collections.abc import Coroutine, Generator
+from contextvars import Context, ContextVar
 from types import FrameType
-from typing import Any
+from typing import Any, TypeVar
 
+T = TypeVar("T")
 Caller = weakref.ref[Any]
-"""Does not keep its task or thread alive. A later one would get the same id()."""
+"""Does not keep its task, thread or flow alive. A later one would get the same id()."""
 
 _GENERATOR_FLAGS = 0x20 | 0x200  # CO_GENERATOR and CO_ASYNC_GENERATOR of `inspect`, which is slow to import
 _WRAPPERS = ("__enter__", "__exit__", "__aenter__", "__aexit__", "<genexpr>")
@@ -25,12 +29,83 @@ def task() -> Caller | None:
     return weakref.ref(running) if (running := running_task()) else None
 
 
+def context_of(task: Any) -> Context | None:
+    if get_context := getattr(task, "get_context", None):
+        candidates = [get_context()]
+    else:  # before Python 3.12
+        candidates = [getattr(task, "_context", None), *gc.get_referents(task)]
+    for candidate in candidates:
+        if type(candidate) is Context:
+            return candidate
+    return None
+
+
+class Flow:
+    """What can own a transaction: a task, a thread, or a job with its own context, as under `to_thread` and FastAPI.
+
+    Only contexts refer to a flow, so the flow disappears with its thread or job. The class has no methods, because the main
+    thread's context would keep their module alive at exit (see closer.py).
+    """
+
+    task: Caller | None
+    thread: int
+    context: Caller | None  # of its task
+    ref: Caller
+
+
+_flow: ContextVar[Flow | None] = ContextVar("libdqlitepy_flow", default=None)
+
+
+def flow() -> Caller:
+    """A task that is only one call of the driver, as those of `gather` and `wait_for` are, counts as the maker of that call."""
+    known, asyncio = _flow.get(), sys.modules.get("asyncio")
+    # As `running_task`, without the cost of a call.
+    if not (running := asyncio and hasattr(asyncio, "current_task") and asyncio._get_running_loop() and asyncio.current_task()):
+        if known and not known.task and known.thread == threading.get_ident():
+            return known.ref
+    elif known and known.task and known.task() is running:
+        return known.ref
+    elif isinstance(call := running.get_coro(), OfMaker):
+        return call.maker.ref
+    context = context_of(running) if running else None
+    # A notebook's cells are tasks that run one after another in the very same context.
+    if context is None or not (known and known.context and known.context() is context and has_ended(known.ref)):
+        _flow.set(known := Flow())
+    known.task, known.context = weakref.ref(running) if running else None, None if context is None else weakref.ref(context)
+    known.thread, known.ref = threading.get_ident(), weakref.ref(known)
+    return known.ref
+
+
+def has_ended(flow: Caller | None) -> bool:
+    if not (it := flow and flow()):
+        return True
+    return bool(it.task) and (not (running := it.task()) or running.done())
+
+
+class OfMaker(Coroutine[Any, Any, T]):
+    """A coroutine that belongs to its maker, even if `gather`, `wait_for` or `shield` runs it as a task."""
+
+    def __init__(self, coroutine: Coroutine[Any, Any, T]) -> None:
+        self._coroutine = coroutine
+        self.maker: Flow = flow()()  # type: ignore[assignment]  # the context keeps it alive
+
+    def send(self, value: Any) -> Any:
+        return self._coroutine.send(value)
+
+    def throw(self, *exception: Any) -> Any:
+        return self._coroutine.throw(*exception)
+
+    def close(self) -> None:
+        self._coroutine.close()
+
+    def __await__(self) -> Generator[Any, None, T]:
+        return self._coroutine.__await__()
+
+
 def task_or_thread() -> Caller:
-    """A task that is only one `execute`, as those of `gather` and `wait_for` are, counts as the task that has made the call."""
-    if not (running := running_task()):
-        return weakref.ref(threading.current_thread())
-    maker = getattr(running.get_coro(), "_made_by", None)
-    return weakref.ref((maker and maker()) or running)
+    """Unlike a flow, a thread outlasts its jobs."""
+    own = flow()() if running_task() else None
+    return (own and own.task) or weakref.ref(threading.current_thread())
 
 
 def forget_ended(records: dict[Caller, Any]) -> None:

@@ -1,11 +1,11 @@
 """Follows an implicit transaction in which every change has failed. It has the write lock, and perhaps nobody will end it.
 
-So transaction() may end it, and the leader may for another writer. But the program may have caught the error, and may read and
+So another caller may end or continue it, and so may the leader. But the program may have caught the error, and may read and
 update under that lock, in any thread or task. It gets a moment for that. Later, one rule applies to the calls outside
 transaction() and run_transaction: if the lock is lost and anybody has read since the failure,
 each *member's* next change fails.
 
-The members are the connection, whoever uses it next, and each thread or task that has failed or read. So neither a helper
+The members are the connection, whoever uses it next, and each flow that has failed or read. So neither a helper
 escapes the error, nor does a stranger take it away from a reader.
 """
 
@@ -14,16 +14,11 @@ from __future__ import annotations
 import weakref
 
 from libdqlitepy import _turns, errors
-from libdqlitepy._sql.statement import Statement, says_fail
+from libdqlitepy._sql.statement import Statement
 from libdqlitepy._turns import callers, messages
 from libdqlitepy._turns.scopes import Call
 
-# Lets the leader end the transaction once it has been idle for 2 s while another writer waits. It fails once shorter pauses
-# add up to that, as between a server's later requests.
-ANNOUNCEMENT = "SELECT 'dqlitepy: empty transaction'"
-# The library replays no transaction whose SQL has this name. Otherwise each later request's query would take the lock again.
-# Reading the version would also start a snapshot in a transaction that has only touched temporary tables.
-FORBID_REPLAY = "SELECT 'pragma_data_version'"
+# The leader ends an offered transaction only after 2 s.
 _SURELY_ALIVE_S = 1.0
 # From the latest failure. A read is a sign that the program continues.
 _GRACE_S, _GRACE_AFTER_READ_S = 0.2, 0.8
@@ -39,51 +34,54 @@ class Hold:
 
 
 class EmptyTransaction:
-    settled_failure = 0.0
-    """The time of a failure whose transaction has ended, or cannot be replayed. Readers set it without any lock."""
-
     def __init__(self) -> None:
-        self.is_open = self.may_replay = False
+        self.is_open = False
         self.members: dict[callers.Caller, Hold] = {}
         """With those of earlier transactions that have yet to learn of their loss. Readers join without any lock."""
         self._connection: callers.Caller = weakref.ref(self)
         self._given_up = Hold()  # the latest
-        self.failed: dict[callers.Caller, None] = {}
-        """Those whose changes have failed in the open transaction."""
+        self.failed: dict[callers.Caller, callers.Caller] = {}
+        """The flows that own the open transaction, each with its task or thread. Several only after a handover."""
         self.says_fail = False
-        """Whether a statement had OR FAIL, and so may have kept rows."""
+        """Whether a statement or the schema says FAIL, so that a failure may have kept rows."""
         self.attempt: Statement | None = None
         """The running statement, if it would be its transaction's first change."""
         self.needs_row: Statement | None = None
         """The running UPDATE, if its caller has concluded from a failure that the row exists."""
-        self._failed_at = self._grace = self.announced_at = self._forget_at = 0.0
+        self._failed_at = self._grace = self.offered_at = self._forget_at = 0.0
 
     def note_failure(self, statement: Statement) -> None:
+        """Assumes that the statement has kept rows, until the driver has found out otherwise."""
         callers.forget_ended(self.failed)
-        self.failed[caller := callers.task_or_thread()] = None
+        self.failed[caller := callers.flow()] = callers.task_or_thread()
         if not (hold := self.members.get(self._connection)) or hold.is_lost:
             hold = self.members[self._connection] = Hold()
         self.members[caller] = hold
-        self.says_fail |= says_fail(statement.sql)
-        self.may_replay = True
+        self.says_fail = True
         self._failed_at, self._grace = _turns.monotonic(), _GRACE_S
         self.is_open = self.attempt is statement  # unless a nested call has come between
 
-    def latest_failure(self) -> float:
-        return self._failed_at
+    def pass_to_caller(self) -> None:
+        """Precedes a call that continues or ends the transaction. An earlier owner thereby loses its lock."""
+        hold, caller = self.members.get(self._connection), callers.flow()
+        if self.is_open and hold and not hold.is_lost and caller not in self.failed:
+            lost = Hold()
+            lost.is_lost, lost.has_read, lost.has_read_under_lock = True, hold.has_read, hold.has_read
+            self.members.update(dict.fromkeys(self.failed, lost))
+            self.failed = {caller: callers.task_or_thread()}
 
     def note_read(self, call: Call) -> None:
         if self.is_in_use(call):
             self._grace = _GRACE_AFTER_READ_S
-        if (own := self.members.get(call.caller)) and own.is_lost:
+        if (own := self.members.get(call.flow)) and own.is_lost:
             own.has_read = True
         if hold := self.members.get(self._connection):
             hold.has_read = True
             if not (own and own.is_lost):
-                self.members[call.caller] = hold
+                self.members[call.flow] = hold
 
     def _losses(self) -> dict[callers.Caller, Hold]:
-        own = (self._connection, callers.task_or_thread())
+        own = (self._connection, callers.flow())
         return {member: hold for member in own if (hold := self.members.get(member)) and hold.is_lost}
 
     def is_lost(self) -> bool:
@@ -119,15 +117,11 @@ class EmptyTransaction:
     def is_in_use(self, call: Call) -> bool:
         """Whether another member may be about to continue. Endless failures must not keep the call waiting."""
         end = min(self._failed_at + self._grace, call.since + min(_GRACE_AFTER_READ_S, call.timeout / 2))
-        others = self.failed.copy().keys() - {call.caller}
-        return bool(self.announced_at) and _turns.monotonic() < end and bool(others or call.purpose == "read")
-
-    def must_forbid_replay(self, call: Call) -> bool:
-        """Whether this is the last chance for it. A replay would not check a snapshot that those who have failed read later."""
-        return call.may_store_nothing and self.is_open and self.may_replay and self.failed.copy().keys() != {call.caller}
+        others = [it for it in self.failed.copy() if it is not call.flow]
+        return bool(self.offered_at) and _turns.monotonic() < end and bool(others or call.purpose == "read")
 
     def may_have_expired(self) -> bool:
-        return _turns.monotonic() > self.announced_at + _SURELY_ALIVE_S
+        return _turns.monotonic() > self.offered_at + _SURELY_ALIVE_S
 
     def give_up(self) -> Hold:
         hold = self._given_up = self.members.setdefault(self._connection, Hold())
@@ -137,11 +131,11 @@ class EmptyTransaction:
     def finish(self, *, in_transaction: bool) -> None:
         """Follows the end of any call."""
         if self.failed and not (self.is_open and in_transaction):
-            self.is_open, self.says_fail, self.announced_at, self._forget_at = False, False, 0.0, 0.0
+            self.is_open, self.says_fail, self.offered_at, self._forget_at = False, False, 0.0, 0.0
             self.failed = {}
         if (now := _turns.monotonic()) >= self._forget_at:  # not each time, because thousands of tasks may have read
             for member, hold in self.members.copy().items():
-                if not member() or not (hold.is_lost or self.is_open):
+                if (member is not self._connection and callers.has_ended(member)) or not (hold.is_lost or self.is_open):
                     self.members.pop(member, None)
             self._forget_at = now + _FORGET_AGAIN_S
 

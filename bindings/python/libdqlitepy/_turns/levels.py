@@ -33,9 +33,7 @@ def plan(turns: Ownership, level: Level, *, in_transaction: bool) -> None:
     if isinstance(parent, Level) and parent.read_only and not level.read_only:
         raise read_only_error()
     level.is_nested = in_transaction
-    if not in_transaction:
-        turns.writers = set()
-    elif not level.read_only:
+    if in_transaction and not level.read_only:
         level.savepoint = f"libdqlitepy_{next(_savepoints)}"
 
 

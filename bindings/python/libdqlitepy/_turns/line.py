@@ -2,18 +2,15 @@
 
 from __future__ import annotations
 
-from itertools import chain
-
 from libdqlitepy import _steps, _turns, errors
-from libdqlitepy._sql.porting import warn
 from libdqlitepy._sql.statement import kind_of
-from libdqlitepy._turns import blocks, levels, messages, rules
+from libdqlitepy._turns import callers, levels, messages, rules
 from libdqlitepy._turns.membership import continued
 from libdqlitepy._turns.ownership import Ownership
-from libdqlitepy._turns.rules import FAIL, RUN, SEIZE, SKIP, SPARE, TAKE, WAIT, Verdict
+from libdqlitepy._turns.rules import FAIL, RUN, SKIP, SPARE, WAIT, Verdict
 from libdqlitepy._turns.scopes import Block, Call, Level, Purpose, Scope
 
-# Waiters also look by themselves, for an owner that stays away, a closed connection or a signal. The second time keeps a long
+# Waiters also look by themselves, for an owner that has ended, a closed connection or a signal. The second time keeps a long
 # queue from using up the processor.
 _LOOK_AGAIN_S, _LOOK_LATER_PER_WAITER_S = 0.2, 0.005
 
@@ -24,17 +21,18 @@ class Turns(Ownership):
     def __init__(self, *, blocks_thread: bool) -> None:
         super().__init__(blocks_thread=blocks_thread)
         self.waiters = self.outside.waiters
-        self._waiters_outside: list[Call] = []
         self._woken: Call | None = None
-        self._woken_at = 0.0
+        self._woken_at = self._progress_at = 0.0
 
     def is_free(self, scope: Scope, purpose: Purpose, session: int) -> bool:
         """Whether `rules` would surely let a call run, so that it need not ask."""
         if self._woken or scope.is_left or scope.is_lost or scope.snapshot or self.untold or self.empty.members:
             return False
+        if self.has_dropped:
+            return False
         if self.owner:
             return self.owner is scope and purpose != "begin"
-        return purpose != "begin" or _steps.in_transaction(session) == 0
+        return _steps.in_transaction(session) == 0 or (purpose != "begin" and self.writer is callers.flow())
 
     def new_call(
         self, scope: Scope, named: Level | None, purpose: Purpose, sql: object, *, timeout: float, since: float
@@ -44,17 +42,16 @@ class Turns(Ownership):
         if self.untold and purpose != "rollback" and not ends_losses:
             self.tell_loss()
         if isinstance(sql, str):
-            purpose = rules.purpose_of(sql, scope.live())
+            purpose = rules.purpose_of(self, sql, scope.live())
         if purpose == "call":  # a snapshot is not on the session that this call is about
             while (live := scope.live()).snapshot and not live.is_lost:
                 scope = live.parent or self.outside
         call = Call(scope, self.scopes.origin(), named, purpose, timeout=timeout, since=since)
         call.ends_losses = ends_losses
-        if self.may_rely_on_lock(scope.live()):
-            kind = kind_of(sql) if isinstance(sql, str) else None
-            if self.empty.members and kind and (kind.reads or (kind.verb == "PRAGMA" and not kind.writes)):
+        if self.empty.members and isinstance(sql, str) and self.may_rely_on_lock(scope.live()):
+            kind = kind_of(sql)
+            if kind.reads or (kind.verb == "PRAGMA" and not kind.writes):
                 self.empty.note_read(call)
-            call.may_store_nothing = (kind.writes and not kind.changes) if kind else purpose == "change"
         return call
 
     def may_use_spare(self, call: Call, *, in_transaction: bool) -> bool:
@@ -67,46 +64,58 @@ class Turns(Ownership):
         if self.owner and not in_transaction:  # an exception has skipped `finish`
             self.end(is_lost=False)
         scope = call.scope.live()
-        verdict = rules.decide(self, call, in_transaction=in_transaction, is_behind=self._would_overtake(call))
+        verdict = rules.decide(self, call, in_transaction=in_transaction)
         if verdict is FAIL:
             raise rules.refusal(call)
-        if verdict is WAIT:
+        if verdict is WAIT or (verdict is RUN and self._is_queued(call, in_transaction)):
             self._enqueue(call, scope, in_transaction)
             return WAIT
-        if call.purpose == "rollback":
+        if call.purpose == "rollback" and verdict in (RUN, SKIP):
+            self.has_dropped = False
             if scope.snapshot:
                 scope.snapshot.lose()
-            elif isinstance(scope, Block) and not (call.scope.is_left and verdict is SKIP):
+            elif isinstance(scope, Block) and not (call.scope.is_left and verdict is SKIP) and not self.is_member(scope):
                 scope.is_lost = False
         if not call.scope.has_failed:
             call.scope = continued(call.scope)
-        if verdict not in (TAKE, SEIZE):
-            return verdict
-        self.claim(scope)
-        if verdict is SEIZE:
-            warn(messages.TAKEN_OVER.format(_turns.PATIENCE_S), category=RuntimeWarning)
-        return RUN
+        return verdict
 
-    def _would_overtake(self, call: Call) -> bool:
-        woken = self._woken
-        # A signal handler may be holding it up.
-        if not woken or woken is call or _turns.monotonic() > self._woken_at + _LOOK_AGAIN_S:
+    def _is_queued(self, call: Call, in_transaction: bool) -> bool:
+        """Whether a call that may run has to let an earlier one go first."""
+        woken, now = self._woken, _turns.monotonic()
+        if not call.wake:
             return False
-        if call.scope is not self.outside:
+        # Without a leader, each transaction of a queue would otherwise add its own timeout to the wait of the next.
+        if call.purpose == "begin" and now >= call.since + call.timeout:
             return True
-        # A read delays nobody for long, but would have to wait while the other one waits for the write lock.
-        return call.purpose != "read" and ("begin" in (call.purpose, woken.purpose) or woken.scope is self.outside)
+        # A signal handler may be holding the woken call up.
+        if not woken or woken is call or now > self._woken_at + _LOOK_AGAIN_S:
+            return False
+        # These delay nobody for long, but would have to wait while the other call waits for the write lock.
+        is_short = call.purpose == "read" and call.scope is self.outside
+        return not is_short and not rules.has_nothing_to_end(self, call, in_transaction)
+
+    def _waits_in_vain(self, call: Call, in_transaction: bool) -> bool:
+        """Whether the owner needs the thread that this call would block."""
+        if not call.wake or not self.blocks_thread:
+            return not call.wake
+        if owner := self.owner:
+            return bool(owner.task) and owner.thread == call.thread and owner is not call.scope.live()
+        writer = self.writer() if self.writer and in_transaction and not self.empty.is_open else None
+        return bool(writer and writer.ref is not call.flow and writer.thread == call.thread)
 
     def _enqueue(self, call: Call, scope: Scope, in_transaction: bool) -> None:
-        if (remaining := blocks.deadline(self, call) - _turns.monotonic()) <= 0:
+        if self._waits_in_vain(call, in_transaction):
+            raise errors.from_code(errors.RETRY, 0, messages.NEEDS_THREAD)
+        # Programs start thousands of writers at once, so these wait for as long as other transactions end.
+        since = call.since if call.purpose == "begin" or isinstance(self.owner, Level) else max(call.since, self._progress_at)
+        if (remaining := since + call.timeout - _turns.monotonic()) <= 0:
             raise errors.from_code(errors.TIMEOUT, 0, messages.TIMED_OUT.format(call.timeout))
         if self.empty.is_open:
             remaining = min(remaining, call.timeout / 2)  # its members get no more time than that
         call.pause = min(remaining, _LOOK_AGAIN_S + _LOOK_LATER_PER_WAITER_S * len(self.waiters))
         if not call.queues:
             call.queues = [it.waiters for it in scope.outwards()]
-            if scope is self.outside and call.purpose != "begin":
-                call.queues.append(self._waiters_outside)
             for queue in call.queues:
                 queue.append(call)
         if self._woken is call:
@@ -127,21 +136,21 @@ class Turns(Ownership):
     def _wake_next(self, in_transaction: bool) -> None:
         if self._woken:
             return
-        owner = self.owner
-        for call in chain((owner or self.outside).waiters, self._waiters_outside if isinstance(owner, Block) else ()):
+        waiters = (self.owner or self.outside).waiters
+        if in_transaction and not (self.owner or self.empty.is_open or self.allows_handover):
+            waiters = [it for it in waiters if it.flow is self.writer]
+        for call in waiters:
             if call.wake and rules.decide(self, call, in_transaction=in_transaction) is not WAIT:
                 self._woken, self._woken_at = call, _turns.monotonic()
                 call.wake()
                 return
 
-    def finish(self, session: int, began: float, has_failed: bool) -> None:
-        """Follows the end of the running call, which began at the time `began`."""
-        self._joining = None
-        if not has_failed:
-            self.cancelled = None
-        if in_transaction := _steps.in_transaction(session) == 1:
-            self.note_time(self.running, began)
-        elif self.owner:
+    def finish(self, session: int, has_failed: bool) -> None:
+        """Follows the end of the running call."""
+        in_transaction = _steps.in_transaction(session) == 1
+        if self.waiters and not (in_transaction or has_failed or isinstance(self.running, Level)):
+            self._progress_at = _turns.monotonic()
+        if self.owner and not in_transaction:
             if has_failed and self.owner.attempt_depth:  # the function may catch the error, and commit its rest alone
                 self.owner.is_lost = True
             self.end(is_lost=has_failed)

@@ -11,13 +11,11 @@ also copies contexts by itself, so a context alone is no proof:
 
 from __future__ import annotations
 
-import gc
 import sys
 import weakref
 from collections.abc import Mapping
-from contextvars import Context, ContextVar
+from contextvars import ContextVar
 from types import MappingProxyType
-from typing import Any
 
 from libdqlitepy._turns import callers, threads
 from libdqlitepy._turns.scopes import Block, Level, Scope
@@ -34,17 +32,6 @@ class _Tracer:
 entered: ContextVar[Mapping[Membership, Scope]] = ContextVar("libdqlitepy_scopes", default=MappingProxyType({}))
 _tracers: ContextVar[tuple[_Tracer, ...]] = ContextVar("libdqlitepy_tracers", default=())
 _survived: ContextVar[tuple[weakref.ref[Scope], ...]] = ContextVar("libdqlitepy_failures", default=())
-
-
-def _context_of(task: Any) -> Context | None:
-    if context_of := getattr(task, "get_context", None):
-        candidates = [context_of()]
-    else:  # before Python 3.12
-        candidates = [getattr(task, "_context", None), *gc.get_referents(task)]
-    for candidate in candidates:
-        if type(candidate) is Context:
-            return candidate
-    return None
 
 
 def _drop_tracers() -> None:
@@ -125,6 +112,7 @@ class Membership:
             if scope is present and scope.is_of_caller():
                 return None
             scope = Block(scope)  # the block continues elsewhere, and has to learn of a rollback
+            scope.acts_for = scope.parent
         if scope is not present and not (isinstance(scope, Level) and scope in present.outwards()):
             self.enter(scope)
         return scope
@@ -142,7 +130,7 @@ class Membership:
     def _mark_tasks(self, scope: Scope, own: object) -> bool:
         """Marks the contexts of the scope's tasks, which pass the mark on. Returns False if one is out of reach."""
         for task in sys.modules["asyncio"].all_tasks() - {own, scope.task and scope.task()}:
-            if (context := _context_of(task)) is None:
+            if (context := callers.context_of(task)) is None:
                 return False
             if (origin := context.get(entered, {}).get(self)) and scope in origin.outwards():
                 marks = (*[it for it in context.get(_survived, ()) if it()], weakref.ref(scope))

@@ -1,12 +1,8 @@
 """What a caller is told if its turn is refused, or its transaction has ended without it."""
 
-TAKEN_OVER = (
-    "a `with` block has taken over the transaction of another thread or task, which had spent {:g} s outside the driver. "
-    "That block may be stored in part. Use `with db.transaction() as tx:`, or commit before slow work"
-)
 BLOCK_LOST = (
-    "a failed statement, or another thread or task, has rolled this block's changes back: leave the block or call rollback(), "
-    "and begin again. `with db.transaction() as tx:` keeps other threads and tasks out"
+    "a failed statement, a generator or another caller has rolled this block's changes back: leave the block or call "
+    "rollback(), and begin again"
 )
 LEVEL_LOST = "the transaction has ended before its block, by rollback(), close(), a generator or a statement: leave the block"
 LATE = (
@@ -27,11 +23,16 @@ ROWS_LOST = (
 )
 ENDS_ITSELF = "transaction() commits at the end of its block, and rolls back after an exception: do not end it inside"
 ALREADY_OPEN = "this call begins a transaction of its own: commit or roll back the open one first"
+NOT_ALONE = "a task of a `with` block cannot commit the changes of others, so the block has failed: let the block commit"
+
+_HAND_OVER = (
+    "Commit or roll back in the thread or task that makes the changes, or pass that caller the innermost `tx` of "
+    "transaction(). If the connection serves one job at a time, open it with check_same_thread=False"
+)
 NEEDS_THREAD = (
-    "another transaction() has the connection, and cannot end while this call waits; nothing was changed. "
-    "Use libdqlitepy.aio in tasks, and a separate connection in signal handlers and finalizers"
+    "another caller's transaction has the connection, and cannot end while this call waits; nothing was changed. "
+    "Use libdqlitepy.aio in tasks, and a separate connection in signal handlers and finalizers. " + _HAND_OVER
 )
-TIMED_OUT = (
-    "transactions of other threads or tasks kept the connection busy for {:g} s; nothing was changed. Work for a transaction() "
-    "must use the `tx` of its innermost block, and changes outside blocks need commit() or rollback()"
-)
+TIMED_OUT = "the transaction of another thread or task kept the connection busy for {:g} s; nothing was changed. " + _HAND_OVER
+DROPPED = "a thread, task or job has ended without commit() or rollback(), so the transaction was rolled back. " + _HAND_OVER
+DISCARDED = "the connection has ended with uncommitted changes of another thread or task. " + _HAND_OVER

@@ -1,11 +1,11 @@
-"""Records which scope has the open transaction, and who loses changes with it. The drivers report under their lock."""
+"""Records which scope or flow has the open transaction, and who loses changes with it. Drivers report under their lock."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from libdqlitepy import _steps, _turns, errors
+from libdqlitepy import _steps, errors
 from libdqlitepy._sql.statement import Statement, ending_of, plain_ending_of
 from libdqlitepy._turns import callers, messages
 from libdqlitepy._turns.empty import EmptyTransaction
@@ -15,6 +15,9 @@ from libdqlitepy._turns.scopes import Block, Level, Scope, read_only_error
 
 
 class Ownership:
+    allows_handover = False
+    """Whether calls outside blocks may continue or end the transaction of another flow, or of a `with db:`."""
+
     def __init__(self, *, blocks_thread: bool) -> None:
         self.blocks_thread = blocks_thread
         self.scopes, self.empty = Membership(), EmptyTransaction()
@@ -22,22 +25,46 @@ class Ownership:
         self.owner: Scope | None = None
         self.running: Scope | None = None
         """The scope of the call that has the lock. The drivers skip this package while no scope is involved."""
-        self.cancelled: Scope | None = None  # that of a cancelled or interrupted call, until another call succeeds
         self.wants_lock = False  # whether the running statement, even one without a scope, may be waiting for the write lock
-        self.writers: set[Scope] = set()  # of the open transaction
-        self.last_writer: object = 0
-        """The thread, or in asyncio the task, of the latest call that could begin a transaction."""
+        self.writer: callers.Caller | None = None
+        """The flow of the latest call that could begin a transaction. This flow owns an open one that no scope owns."""
+        self.hidden_writer: callers.Caller | None = None  # whose transaction `in_transaction` has denied to another flow
+        self.has_dropped = False  # the changes of an ended flow, which the next commit may mean
         self.repeats: Repeats | None = None  # of the run_transaction whose transaction is open
         self.untold: dict[callers.Caller, str] = {}
         """The error for the next call of each thread or task that has lost changes outside its calls."""
-        self.patient_until = self.active_at = self.progress_at = 0.0
-        self._is_changing = False  # whether the running call writes
-        self._joining: Statement | None = None  # the running one, if it has added the code outside blocks to the writers
 
-    def claim(self, block: Scope) -> None:
-        self.writers.add(block)
-        self.active_at = _turns.monotonic()
-        self.owner, self.patient_until = block, self.active_at + _turns.PATIENCE_S
+    def outermost(self) -> Scope | None:
+        """Returns the scope that has begun the open transaction."""
+        owner = self.owner
+        while isinstance(owner, Level) and owner.is_nested:
+            owner = owner.parent
+        return owner
+
+    def note_block(self, block: Scope, session: int) -> None:
+        """A new block continues its caller's transaction, so that its tasks can work for it."""
+        is_open = _steps.in_transaction(session) == 1 and not (self.empty.is_open or self.owner or self.allows_handover)
+        if is_open and isinstance(block, Block) and self.writer is block.flow:
+            self.owner, block.writers = block, {block.flow}
+
+    def hides_transaction(self) -> bool:
+        """Whether the open transaction is that of another caller. One whose writer has ended concerns everybody."""
+        scope, owner, writer = self.scopes.current(), self.outermost(), self.writer
+        if owner:
+            is_joined = self.allows_handover and isinstance(owner, Block) and scope is self.outside and not self.repeats
+            return not is_joined and owner not in (*scope.outwards(), scope.acts_for)
+        if self.allows_handover:
+            return False
+        if self.empty.is_open:
+            return callers.flow() not in self.empty.failed
+        if writer is callers.flow() or callers.has_ended(writer):
+            return False
+        self.hidden_writer = writer
+        return True
+
+    def hides_changes(self, session: int) -> bool:
+        """Whether the program may have skipped the commit of the open transaction, because `in_transaction` was false."""
+        return _steps.in_transaction(session) == 1 and self.writer is self.hidden_writer is not callers.flow()
 
     def has_own_transaction(self, scope: Scope | None) -> bool:
         """Whether it is a transaction() or run_transaction, which never continues the transaction of a failed statement."""
@@ -47,54 +74,50 @@ class Ownership:
         """Whether a later change in the empty transaction may depend on what this scope reads."""
         return (isinstance(scope, Level) and scope.read_only) or not self.has_own_transaction(scope)
 
-    def note_stop(self, scope: Scope | None) -> None:
-        """Follows a cancellation or an interrupt, which may have ended the transaction. Others should not get that error."""
-        self.cancelled, self.empty.announced_at = scope, 0.0
+    def note_stop(self) -> None:
+        """Follows a cancellation or an interrupt, which may have ended the transaction."""
+        self.empty.offered_at = 0.0
 
-    def note_time(self, scope: Scope | None, began: float) -> None:
-        """Follows work of a scope inside the driver, which ends now."""
-        now = _turns.monotonic()
-        self.patient_until = min(self.patient_until + now - began, now + _turns.PATIENCE_S)
-        if scope is self.owner or self._is_changing:
-            self.active_at, self._is_changing = now, False
-
-    def note_statement(self, statement: Statement, session: int) -> None:
+    def note_statement(self, statement: Statement) -> None:
         if statement.kind.writes:
-            self.note_change(session, statement)
+            self.note_change(statement)
         elif statement.kind.verb == "BEGIN":
-            self.note_begin(session)
+            self.note_begin()
         elif statement.kind.verb in ("COMMIT", "END", "ROLLBACK"):
             self._note_ending(statement.sql)
 
-    def note_script(self, script: str, session: int) -> None:
+    def note_script(self, script: str) -> None:
         if self.owner:
             self._note_ending(script)
-        self.note_change(session)
+        self.note_change()
 
     def _note_ending(self, sql: str) -> None:
         ending = ending_of(sql)
         if ending == "ROLLBACK" and not isinstance(self.running, Level):
             self.note_rollback()
+            self.has_dropped = False
         elif ending:
             self.check_commit(is_certain=bool(plain_ending_of(sql)))
 
-    def note_begin(self, session: int) -> None:
-        self._note_writer(session)
-
-    def note_change(self, session: int, statement: Statement | None = None) -> None:
-        self._note_writer(session, statement)
+    def note_change(self, statement: Statement | None = None) -> None:
+        self.note_begin()
         if (scope := self.running) and 0 < scope.attempt_depth == scope.exits:
             scope.has_changes = True  # outside the function's nested blocks
         self.empty.attempt = None
         if self.empty.members and not self.has_own_transaction(self.running):
+            self._pass_empty()
             self.empty.note_change(statement)
 
-    def _note_writer(self, session: int, statement: Statement | None = None) -> None:
+    def _pass_empty(self) -> None:
+        if self.empty.is_open and not self.allows_handover:
+            self.writer = callers.flow()
+            self.empty.pass_to_caller()
+
+    def note_begin(self) -> None:
         if not (scope := self.running):
             return
         if scope.has_failed or scope.is_lost:
             raise scope.loss()
-        self._is_changing = True
         if isinstance(scope, Level):
             if scope.read_only:
                 raise read_only_error()
@@ -102,22 +125,14 @@ class Ownership:
                 it.has_changes = True
                 if it.generator and not callers.is_running(it.generator):
                     it.has_changes_of_loop = True
-        elif scope is not self.owner:
+        elif isinstance(scope, Block):
             if not self.owner:
-                self.writers = {self.outside} if _steps.in_transaction(session) == 1 and not self.empty.is_open else set()
-            self._joining = statement if scope is self.outside and scope not in self.writers else None
-            self.writers.add(scope)
-            if scope is not self.outside:
-                self.claim(scope)
+                self.owner, scope.writers = scope, set()
+            scope.writers.add(callers.flow())
 
-    def note_refusal(self, statement: Statement, session: int) -> bool:
-        """Follows a change that the library has refused. Returns whether that has left an empty transaction."""
-        if self._joining is statement and self.running is self.outside:
-            self.writers.discard(self.outside)
-        if self.owner or self.empty.attempt is not statement or _steps.in_transaction(session) != 1:
-            return False
-        self.empty.note_failure(statement)
-        return True
+    def is_left_empty(self, statement: Statement, session: int) -> bool:
+        """Whether the refusal of this change has left a transaction without changes and without a block."""
+        return not self.owner and self.empty.attempt is statement and _steps.in_transaction(session) == 1
 
     def check_commit(self, *, is_certain: bool = True) -> None:
         """A statement that may fail to compile is not certain. The program may then continue to rely on its lock."""
@@ -125,15 +140,26 @@ class Ownership:
             raise scope.loss()
         if isinstance(scope, Level) and not scope.is_left:
             raise errors.ProgrammingError(messages.ENDS_ITSELF)
+        if scope and self._would_end_for_others(scope):
+            scope.is_lost = True
+            raise errors.ProgrammingError(messages.NOT_ALONE)
         if self.empty.members and not self.has_own_transaction(scope):
+            self._pass_empty()
             self.empty.check_commit()
             if is_certain:
                 self.empty.note_fresh_start()
 
+    def is_member(self, scope: Scope) -> bool:
+        """Whether the caller is a task or job that this block has started."""
+        return isinstance(scope, Block) and scope.exits > 0 and not self.allows_handover and scope.flow is not callers.flow()
+
+    def _would_end_for_others(self, scope: Scope) -> bool:
+        return scope is self.owner and isinstance(scope, Block) and self.is_member(scope) and scope.writers != {callers.flow()}
+
     def note_rollback(self) -> None:
-        if self.owner:
-            for writer in self.writers.copy():
-                writer.is_lost |= writer not in (self.running, self.outside)
+        self._pass_empty()
+        if isinstance(block := self.outermost(), Block):
+            block.is_lost |= block is not self.running or self._would_end_for_others(block)
 
     def ending_after_failure(self, sql: object) -> str | None:
         """Returns the verb of a plain COMMIT, END or ROLLBACK whose transaction the driver may have ended."""
@@ -174,19 +200,17 @@ class Ownership:
         """Follows the end of the owner's transaction."""
         if is_lost:
             self.note_rollback()
-        elif isinstance(self.running, Block):
-            self.progress_at = _turns.monotonic()
+        if isinstance(block := self.outermost(), Block):
+            block.has_changes = False
         while isinstance(self.owner, Level):
             self.owner.is_lost, self.owner = True, self.owner.parent
-        for writer in self.writers.copy():
-            writer.has_changes = False
-        self.owner, self.writers = None, set()
+        self.owner = None
 
     def abandoned(self) -> Scope | None:
         """Returns the outermost scope that was left with changes to undo. Nobody else may run before that."""
         owner, found = self.owner, None
         if isinstance(owner, Block) and owner.is_left and not owner.is_abandoned:
-            self.owner = next((it for it in self.writers.copy() if isinstance(it, Block) and not it.is_left), None)
+            self.owner = None
         while owner:
             found = owner if owner.is_abandoned else found
             owner = owner.parent if isinstance(owner, Level) and owner.is_nested else None

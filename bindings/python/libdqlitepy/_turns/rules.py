@@ -1,13 +1,16 @@
-"""Decides whether a call runs, waits, fails or takes over. `decide` changes nothing, so it also works without the lock."""
+"""Decides whether a call runs, waits or fails. Nothing here changes anything, so it also works without the lock.
+
+A commit that returns has stored all of its caller's changes, and none of another's. A rollback undoes only its caller's.
+Nobody reads another's uncommitted rows. Where the driver cannot know what is meant, the call fails and stores nothing.
+"""
 
 from __future__ import annotations
 
 from enum import Enum, auto
 
-from libdqlitepy import _turns, errors
-from libdqlitepy._sql.counters import counters_of
+from libdqlitepy import errors
 from libdqlitepy._sql.statement import kind_of
-from libdqlitepy._turns import blocks, messages
+from libdqlitepy._turns import callers, messages
 from libdqlitepy._turns.ownership import Ownership
 from libdqlitepy._turns.scopes import Block, Call, Level, Purpose, Scope, read_only_error
 
@@ -18,108 +21,115 @@ class Verdict(Enum):
     FAIL = auto()
     SKIP = auto()  # a commit or rollback that finds only the work of others
     SPARE = auto()  # run on a spare session
-    TAKE = auto()  # take the owner's transaction over, and run
-    SEIZE = auto()  # the same, with a warning
+    DROP = auto()  # roll back, and fail because an ended caller has left changes
     END = auto()  # roll the empty transaction back, and ask again
     PROBE = auto()  # find out whether the leader has ended the empty transaction, and ask again
 
 
-RUN, WAIT, FAIL, SKIP, SPARE, TAKE, SEIZE, END, PROBE = Verdict
+RUN, WAIT, FAIL, SKIP, SPARE, DROP, END, PROBE = Verdict
 
-# `_situation` defines the rows. A "begin" that runs inside a transaction becomes a savepoint, or `levels.plan` refuses it.
+# A row is the open transaction as the caller sees it. A column is the call's purpose; "no end" is the commit or rollback of a
+# block without changes. A "begin" that runs inside a transaction becomes a savepoint, or `levels.plan` refuses it.
 # fmt: off
-_PURPOSES =                  ("read", "snapshot", "call", "change", "begin", "commit", "rollback")
+_COLUMNS =               ("read", "snapshot", "call", "change", "begin", "commit", "rollback", "no end")
 _TABLE = {
-    "free":                  (RUN,    SPARE,      RUN,    RUN,      RUN,     RUN,      RUN),
-    "beginning":             (SPARE,  SPARE,      WAIT,   WAIT,     WAIT,    WAIT,     WAIT),
-    "own":                   (RUN,    RUN,        RUN,    RUN,      RUN,     RUN,      RUN),
-    "own snapshot":          (SPARE,  SPARE,      FAIL,   FAIL,     FAIL,    FAIL,     SKIP),
-    "own has ended":         (FAIL,   FAIL,       FAIL,   FAIL,     FAIL,    FAIL,     SKIP),
-    "level":                 (SPARE,  SPARE,      WAIT,   WAIT,     WAIT,    WAIT,     WAIT),
-    "related level":         (WAIT,   WAIT,       WAIT,   WAIT,     WAIT,    WAIT,     WAIT),
-    "block":                 (WAIT,   SPARE,      WAIT,   WAIT,     WAIT,    WAIT,     WAIT),
-    "related block":         (TAKE,   RUN,        TAKE,   TAKE,     RUN,     TAKE,     TAKE),
-    "absent block":          (SEIZE,  SPARE,      SEIZE,  SEIZE,    WAIT,    SEIZE,    SEIZE),
-    "implicit":              (RUN,    SPARE,      RUN,    RUN,      WAIT,    RUN,      RUN),
-    "empty":                 (PROBE,  SPARE,      PROBE,  PROBE,    END,     PROBE,    RUN),
+    "free":              (RUN,    SPARE,      RUN,    RUN,      RUN,     RUN,      RUN,        RUN),
+    "beginning":         (SPARE,  SPARE,      WAIT,   WAIT,     WAIT,    WAIT,     WAIT,       SKIP),
+    "own":               (RUN,    RUN,        RUN,    RUN,      RUN,     RUN,      RUN,        RUN),
+    "own snapshot":      (SPARE,  SPARE,      FAIL,   FAIL,     FAIL,    FAIL,     SKIP,       FAIL),
+    "own has ended":     (FAIL,   FAIL,       FAIL,   FAIL,     FAIL,    FAIL,     SKIP,       FAIL),
+    "level":             (SPARE,  SPARE,      WAIT,   WAIT,     WAIT,    WAIT,     WAIT,       SKIP),
+    "related level":     (WAIT,   WAIT,       WAIT,   WAIT,     WAIT,    WAIT,     WAIT,       SKIP),
+    "enclosing block":   (RUN,    RUN,        RUN,    WAIT,     WAIT,    WAIT,     WAIT,       SKIP),
+    "foreign":           (WAIT,   SPARE,      WAIT,   WAIT,     WAIT,    WAIT,     WAIT,       SKIP),
+    "left":              (DROP,   SPARE,      DROP,   DROP,     DROP,    DROP,     RUN,        DROP),
+    "handed over":       (RUN,    SPARE,      RUN,    RUN,      WAIT,    RUN,      RUN,        SKIP),
+    "empty":             (RUN,    SPARE,      RUN,    RUN,      END,     RUN,      RUN,        RUN),
+    "empty, in use":     (RUN,    SPARE,      WAIT,   WAIT,     WAIT,    WAIT,     WAIT,       SKIP),
+    "empty, doubtful":   (PROBE,  SPARE,      PROBE,  PROBE,    END,     PROBE,    RUN,        PROBE),
+    "rows kept by FAIL": (END,    SPARE,      END,    END,      END,     END,      END,        END),
 }
 # fmt: on
 
 
-def decide(turns: Ownership, call: Call, *, in_transaction: bool, is_behind: bool = False) -> Verdict:
-    """`is_behind` means that an earlier call has been woken, and comes first."""
-    owner, purpose = turns.owner, call.purpose
-    verdict = _TABLE[_situation(turns, owner, call, in_transaction)][_PURPOSES.index(purpose)]
-    if verdict in (FAIL, SKIP, SPARE):
-        return verdict
-    if verdict is PROBE and not turns.empty.may_have_expired():
-        verdict = RUN
-    if verdict is RUN and turns.empty.must_forbid_replay(call):
-        verdict = PROBE
-    if purpose == "rollback" and owner and blocks.has_nothing_to_end(turns, call, in_transaction):
-        return SKIP  # a takeover would only destroy the owner's work
-    if verdict is WAIT and isinstance(owner, Level) and _keeps_from_ending(turns, owner, call):
-        return FAIL
-    if not call.wake:
-        return TAKE if verdict in (WAIT, TAKE, SEIZE) and owner and purpose != "begin" else RUN
-    # Without a leader, each transaction of a queue would otherwise add its own timeout to the wait of the next.
-    if verdict is WAIT or is_behind or (purpose == "begin" and _turns.monotonic() >= call.since + call.timeout):
-        return SKIP if purpose in ("commit", "rollback") and blocks.has_nothing_to_end(turns, call, in_transaction) else WAIT
-    return verdict
+def decide(turns: Ownership, call: Call, *, in_transaction: bool) -> Verdict:
+    column = "no end" if has_nothing_to_end(turns, call, in_transaction) else call.purpose
+    return _TABLE[_row(turns, call, in_transaction)][_COLUMNS.index(column)]
 
 
-def _situation(turns: Ownership, owner: Scope | None, call: Call, in_transaction: bool) -> str:
-    """Describes the open transaction as the caller sees it."""
-    scope = call.scope.live()
+def has_nothing_to_end(turns: Ownership, call: Call, in_transaction: bool) -> bool:
+    """Changes from outside blocks count, because the block's own threads may have made them."""
+    if call.purpose not in ("commit", "rollback") or not isinstance(scope := call.scope.live(), Block):
+        return False
+    if turns.has_dropped or _has_ended(turns, scope, call) or (call.purpose == "commit" and scope.waiters not in ([], [call])):
+        return False
+    return turns.outermost() not in (scope, scope.acts_for) if turns.owner else not in_transaction
+
+
+def _row(turns: Ownership, call: Call, in_transaction: bool) -> str:
+    scope, owner = call.scope.live(), turns.owner
     if _has_ended(turns, scope, call):
         return "own has ended"
     if scope.snapshot:
         return "own snapshot"
     if isinstance(owner, Level):
-        # One that was left is about to be committed or undone. Only a call inside that call cannot wait for this.
-        if not call.wake if owner.is_left else scope is owner:
-            return "own"
-        return "related level" if _needs_changes_of(turns, owner, call) else "level"
-    if not in_transaction and not (owner and isinstance(scope, Block)):
-        return "beginning" if call.is_locked_out else "free"
-    if owner:
-        return _situation_of_block(turns, owner, call)
-    if not turns.empty.is_open:
-        return "own" if blocks.has_written_last(turns, call) else "implicit"
-    # Even a stranger's query joins it: a replay could not check one that has run on a spare.
-    return "implicit" if turns.empty.is_in_use(call) else "empty"
+        row = _row_of_level(turns, owner, call)
+    elif owner and (in_transaction or isinstance(scope, Block)):
+        row = _row_of_block(turns, owner, call)
+    elif not in_transaction:
+        row = "beginning" if call.is_locked_out else "free"
+    else:
+        row = _row_of_empty(turns, call) if turns.empty.is_open else _row_of_flow(turns, call)
+    means_dropped = turns.has_dropped and call.purpose == "commit" and not turns.has_own_transaction(scope)
+    return "left" if means_dropped and call.wake and row in ("free", "own", "empty") else row
 
 
-def _situation_of_block(turns: Ownership, owner: Scope, call: Call) -> str:
+def _row_of_level(turns: Ownership, owner: Level, call: Call) -> str:
+    # A level that was left is about to be committed or undone. Only a call inside that call cannot wait for the end.
+    if not call.wake if owner.is_left else call.scope.live() is owner:
+        return "own"
+    # Work that was started in the transaction expects to see its commit.
+    return "related level" if turns.outermost() in (*call.scope.outwards(), *call.origin.outwards()) else "level"
+
+
+def _row_of_block(turns: Ownership, owner: Scope, call: Call) -> str:
     scope = call.scope.live()
-    is_another_block = isinstance(scope, Block) and scope is not owner
-    if blocks.would_wait_in_vain(turns, owner, call):
-        return "related block" if is_another_block else "own"
+    if owner in (scope, scope.acts_for):
+        return "own"
     if call.is_locked_out and turns.blocks_thread and turns.repeats:
-        return "level"  # this run_transaction keeps the lock, so nobody can join it
-    if not is_another_block:
-        return "block" if blocks.is_about_to_roll_back(turns, call) else "implicit"
-    return "absent block" if blocks.is_owner_away(turns, call) else "block"
+        return "level"  # this run_transaction keeps the lock, so nobody can work for it
+    if owner in call.scope.outwards():
+        return "enclosing block"
+    return "handed over" if turns.allows_handover and scope is turns.outside and not turns.repeats else "foreign"
+
+
+def _row_of_flow(turns: Ownership, call: Call) -> str:
+    if turns.writer in (None, call.flow):  # nobody has begun the lost transaction of a resumed session
+        return "own"
+    if turns.allows_handover:
+        return "handed over"
+    return "left" if call.wake and callers.has_ended(turns.writer) else "foreign"
+
+
+def _row_of_empty(turns: Ownership, call: Call) -> str:
+    """Even a stranger's query may run in an empty transaction, so that a helper's query has the lock of its caller."""
+    empty = turns.empty
+    is_foreign = call.flow not in empty.failed and not turns.allows_handover
+    if is_foreign and empty.says_fail:
+        return "foreign" if empty.is_in_use(call) or not call.wake else "rows kept by FAIL"
+    if not call.wake:
+        return "free"  # a call inside another call can neither wait nor end the transaction
+    if empty.is_in_use(call):
+        return "empty, in use" if is_foreign else "handed over"
+    return "empty, doubtful" if empty.may_have_expired() else "empty"
 
 
 def _has_ended(turns: Ownership, scope: Scope, call: Call) -> bool:
     if call.named and call.named.is_left:
         return True
     if call.purpose == "rollback":
-        return (call.scope.is_left and call.scope.has_failed) or (scope.is_lost and scope not in turns.writers)
+        return (call.scope.is_left and call.scope.has_failed) or (scope.is_lost and scope is not turns.outermost())
     return scope.is_lost and (isinstance(scope, Level) or call.purpose == "commit")
-
-
-def _needs_changes_of(turns: Ownership, owner: Scope, call: Call) -> bool:
-    """Whether the call is part of the owner's transaction, or was started in it and expects to see its commit."""
-    while isinstance(owner, Level) and owner.is_nested and owner.parent:
-        owner = owner.parent
-    may_join = isinstance(owner, Block) and not turns.blocks_thread
-    return may_join or owner in call.scope.outwards() or owner in call.origin.outwards()
-
-
-def _keeps_from_ending(turns: Ownership, owner: Level, call: Call) -> bool:
-    return not call.wake or bool(turns.blocks_thread and owner.task and owner.thread == call.thread)
 
 
 def refusal(call: Call) -> errors.Error:
@@ -129,15 +139,15 @@ def refusal(call: Call) -> errors.Error:
         return errors.ProgrammingError(messages.LATE)
     if scope.is_lost:
         return scope.loss()
-    if not scope.snapshot:
-        return errors.from_code(errors.RETRY, 0, messages.NEEDS_THREAD)
     if message := {"begin": messages.ALREADY_OPEN, "commit": messages.ENDS_ITSELF}.get(call.purpose):
         return errors.ProgrammingError(message)
     return read_only_error()
 
 
-def purpose_of(sql: str, scope: Scope) -> Purpose:
+def purpose_of(turns: Ownership, sql: str, scope: Scope) -> Purpose:
     kind = kind_of(sql)
     if kind.reads or (scope.snapshot and kind.verb in ("PRAGMA", "EXPLAIN", "") and not kind.writes):
-        return "read" if scope.snapshot or not counters_of(sql) else "call"
+        return "read" if scope.snapshot or not kind.has_counters else "call"
+    if kind.verb in ("COMMIT", "END") and turns.has_dropped and not isinstance(scope, Level):
+        return "commit"
     return "commit" if scope.snapshot and kind.verb in ("COMMIT", "END", "ROLLBACK") else "change"

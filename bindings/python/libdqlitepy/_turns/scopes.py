@@ -29,6 +29,7 @@ class Scope:
     generator = 0  # that has begun this level, and may yield inside it
     has_changes_of_loop = False  # over that generator
 
+    acts_for: Scope | None = None  # the block from which a generator leaves in another thread or task
     keeps_members = False  # after its failure
     tracer: weakref.ref[Any] | None = None  # lives as long as a context that was copied inside it
     searched_loop: weakref.ref[Any] | None = None  # in which all its tasks are marked
@@ -64,6 +65,11 @@ class Scope:
 class Block(Scope):
     """A `with db:` statement outside transaction()."""
 
+    def __init__(self, parent: Scope) -> None:
+        super().__init__(parent)
+        self.flow = callers.flow()
+        self.writers: set[callers.Caller] = set()  # the flows that have changes in its open transaction
+
 
 class Level(Scope):
     """A transaction(), or a `with` statement inside one."""
@@ -84,8 +90,6 @@ class Snapshot:
     def __init__(self, first: Level) -> None:
         self.levels = {first}
         self.spare: Any = None  # the driver's connection, while the transaction is open
-        self.counters: dict[str, int] = {}  # that its queries have asked for, which then stay the same
-        self.views: dict[str, str] | None = None  # the rows of ALL_VIEWS, from its first query on
 
     def lose(self) -> None:
         for level in self.levels.copy():
@@ -97,7 +101,6 @@ class Call:
 
     is_locked_out = False  # whether another's change or transaction has the connection's lock
     ends_losses = False  # whether it is the statement ROLLBACK after a failed first write
-    may_store_nothing = False  # whether it counts as a change here, but may leave the transaction empty for the leader
 
     def __init__(
         self, scope: Scope, origin: Scope, named: Level | None, purpose: Purpose, *, timeout: float, since: float
@@ -105,8 +108,7 @@ class Call:
         self.scope, self.named, self.purpose, self.timeout = scope, named, purpose, timeout
         self.origin = origin
         """The scope in which its work was started, and which may have been left since."""
-        self.task, self.thread, self.since = callers.task(), threading.get_ident(), since
-        self.caller = callers.task_or_thread()
+        self.flow, self.thread, self.since = callers.flow(), threading.get_ident(), since
         self.wake: Callable[[], object] | None = None
         """Ends its pause. A call inside another call has none, because it cannot wait."""
         self.pause = 0.0
