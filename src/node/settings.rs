@@ -82,7 +82,7 @@ pub(crate) static ALL: &[Setting] = &[
     parsed("node_id", |it, to| to.number_if(|id| *id > 0, "a number above 0").map(|id| it.id = id))
         .value(|it| text(it.id)), // Reload: no
     // `unanimous`, `never` or `force`: when an empty node [founds a cluster](../operating/clusters.md#forming-one). `auto` means
-    // `unanimous`. Default: `DQLITEPY_BOOTSTRAP`, or else `unanimous`
+    // `unanimous`. Default: `unanimous`
     parsed("bootstrap", |it, to| Bootstrap::parse(to.text, to.key).map(|mode| it.options.bootstrap = mode))
         .value(|it| text(it.options.bootstrap as u8)),
     // where the node listens. Default: `address`

@@ -5,7 +5,9 @@ import itertools
 import json
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
+import libdqlitepy
 from support import checkers
 from support import harness
 import pytest
@@ -42,6 +44,17 @@ def test_each_leads_in_turn(place, order):
         for node in nodes:
             assert {key: node.get(key) for key in written} == written
     place.check_processes()
+
+
+def test_our_listed_founder_waits_for_two_of_theirs_that_join(place):
+    first, *others = place.addresses = [support.free_address() for _ in range(3)]
+    with ThreadPoolExecutor() as pool:
+        theirs = [pool.submit(place.start, "theirs", address, [first]) for address in others]
+        with libdqlitepy.Node(first, place.path / first, cluster=place.addresses) as ours:
+            ours.open_db("demo")
+            assert theirs[0].result().put("key", "value") and theirs[1].result().get("key") == "value"
+            assert ours.query("SELECT value FROM model WHERE key = 'key'") == [{"value": "value"}]
+            assert ours.state()["founded"] and set(place.members()) == set(place.addresses)
 
 
 @pytest.mark.parametrize("process", ["its own", "another"])

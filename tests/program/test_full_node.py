@@ -31,6 +31,7 @@ def cluster(tmp_path):
         for it in cluster.nodes:
             serve = [PROGRAM, "serve", it.dir, "--address", it.address, "--cluster", cluster.list]
             it.spawn_command("sh", "-c", 'ulimit -n 256 && exec "$@"', "sh", *serve)
+        for it in cluster.nodes:
             it.wait_for_log(" serves ")
         wait_until(lambda: all_vote(cluster), 30)
         yield cluster

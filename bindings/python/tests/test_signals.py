@@ -8,7 +8,7 @@ import threading
 from contextlib import contextmanager, suppress
 
 import pytest
-from support import NODE_TIMEOUT, before_timer, free_address
+from support import NODE_TIMEOUT, before_timer, free_address, host_and_port
 
 import libdqlitepy as db
 
@@ -112,8 +112,9 @@ def test_a_signal_that_another_thread_receives(address, call):
 
 
 def test_the_start_of_a_node(address, tmp_path):
-    node = db.Node(address, tmp_path, cluster=[free_address(), address], bootstrap=db.BOOTSTRAP_NEVER)
-    with ended_by_a_signal():
+    stalled = free_address()
+    node = db.Node(address, tmp_path, cluster=[stalled, address], bootstrap=db.BOOTSTRAP_NEVER)
+    with socket.create_server(host_and_port(stalled)), ended_by_a_signal():
         node.start()
     assert not node.is_running
     host, port = address.split(":")

@@ -97,7 +97,7 @@ impl Instance {
     /// the deleted data to the new node. The package dqlitepy leaves orphans, because it never stops a node.
     ///
     /// The directories of unrelated nodes are not examined, because their disk may hang.
-    fn stop_orphans(config: &Config) -> Result<()> {
+    pub(crate) fn stop_orphans(config: &Config) -> Result<()> {
         let through_parent = || Some(config.dir.parent()?.canonicalize().ok()?.join(config.dir.file_name()?));
         let here = resolve(&config.dir).ok().or_else(through_parent);
         let mut addresses: Vec<_> = config

@@ -118,7 +118,9 @@ impl<T: Started> Launch<T> {
         let Some(Ok(config)) = arrival::needs_other_hosts(config).then(|| complete(config)) else {
             return;
         };
-        if let Some(arrival) = Arrival::look(&config)
+        // Listed nodes whose directories were deleted would answer as a cluster, and the start stops them anyway.
+        if Instance::stop_orphans(&config).is_ok()
+            && let Some(arrival) = Arrival::look(&config)
             && let Arrival::Early(reason) = self.arrival.get_or_init(|| arrival)
             && DirectoryGuard::is_taken(&config.dir)
             && lists::is_founder(&config, &self.place)

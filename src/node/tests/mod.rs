@@ -514,15 +514,11 @@ fn a_node_that_waits_to_join_admits_only_whom_it_was_told_of() {
         let own = free_address();
         let list = crate::net::parse_csv(&format!("{absent},{own}")).unwrap();
         let waiting = Node::new(id, &own, dir.path(), list).unwrap();
-        std::thread::scope(|scope| {
-            let start = scope.spawn(|| waiting.start());
-            wait_until("running", || waiting.running().is_ok());
-            for (id, address) in [(99, OTHER), (id, &absent), (99, &own)] {
-                assert!(!is_admitted(&waiting, id, address), "{id} at {address}");
-            }
-            assert!(members_in_log(&waiting).is_empty());
-            waiting.stop().unwrap();
-            assert_eq!(start.join().unwrap().unwrap_err().kind(), Kind::Shutdown);
-        });
+        waiting.start().unwrap();
+        for (id, address) in [(99, OTHER), (id, &absent), (99, &own)] {
+            assert!(!is_admitted(&waiting, id, address), "{id} at {address}");
+        }
+        assert!(members_in_log(&waiting).is_empty());
+        waiting.stop().unwrap();
     }
 }

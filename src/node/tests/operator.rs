@@ -153,6 +153,7 @@ fn a_start_that_had_no_result_is_repeated() {
     let list = parse_csv(&addresses.join(",")).unwrap();
     let [first, second] =
         [0, 1].map(|at: usize| Node::new(at as u64 + 1, &addresses[at], dirs[at].path(), list.clone()).unwrap());
+    second.start().unwrap();
     second.set_start_timeout(300);
     assert_eq!(second.start().unwrap_err().kind(), Kind::NoLeader);
     first.start().unwrap();
