@@ -217,7 +217,7 @@ impl EngineCallbacks {
                 outage::tell_missing(
                     self.me.clone(),
                     files::load_cluster(&self.dir),
-                    self.tls.clone(),
+                    self.member_connector(),
                     lasted,
                     is_fault,
                 );

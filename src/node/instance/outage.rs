@@ -1,17 +1,14 @@
 //! Periodically logs which voters are unreachable while the cluster has no leader.
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::client;
-use crate::client::Role;
+use crate::client::{Connector, Role};
 use crate::engine::Status;
 use crate::limits;
 use crate::log;
-use crate::net::Address;
 use crate::node::directory::files::Entry;
 use crate::sys;
-use crate::tls::Tls;
 
 /// How long the leader may be missing before the node first logs its absence. Elections usually take less time.
 const FIRST: Duration = Duration::from_secs(5);
@@ -62,14 +59,14 @@ impl Outage {
 }
 
 /// Spawns a thread that probes the other voters and logs the unreachable ones. `lasted` is the time without a leader.
-pub(super) fn tell_missing(me: Entry, members: Vec<Entry>, tls: Option<Arc<Tls>>, lasted: Duration, is_fault: bool) {
+pub(super) fn tell_missing(me: Entry, members: Vec<Entry>, connector: Connector, lasted: Duration, is_fault: bool) {
     // Without a thread the next line is due soon.
     let _ = sys::spawn("dqlite-look", move || {
         let voters: Vec<_> = members.iter().filter(|it| it.role == u64::from(Role::Voter)).collect();
         let is_missing = |member: &Entry| {
-            member.id != me.id
-                && Address::parse_peer(&member.address, "address")
-                    .is_ok_and(|address| client::members_of(&address, tls.as_deref(), ASK).is_empty())
+            let deadline = Instant::now() + ASK;
+            let asked = || client::members(&mut connector.dial_member(&member.address, deadline)?.0, deadline);
+            member.id != me.id && asked().unwrap_or_default().is_empty()
         };
         let missing: Vec<_> = voters.iter().filter(|member| is_missing(member)).collect();
         let names: Vec<_> = missing

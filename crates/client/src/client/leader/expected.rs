@@ -53,17 +53,17 @@ impl LoneLock {
     /// Returns None if the entry is of another kind.
     pub(super) fn parse(entry: &str) -> Option<Self> {
         let path = entry.trim().strip_prefix("lock=")?;
-        Some(Self(path.replace("%2C", ",").replace("%25", "%").into()))
+        Some(Self(
+            path.replace("%2F", "/").replace("%2C", ",").replace("%25", "%").into(),
+        ))
     }
 }
 
 impl fmt::Display for LoneLock {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "lock={}",
-            self.0.to_string_lossy().replace('%', "%25").replace(',', "%2C")
-        )
+        // The program takes a list with a slash for a path.
+        let path = self.0.to_string_lossy().replace('%', "%25");
+        write!(f, "lock={}", path.replace(',', "%2C").replace('/', "%2F"))
     }
 }
 

@@ -104,11 +104,16 @@ impl Inquirer {
                 "has run alone, and waits for the hosts before it in its list, whose data would take precedence",
             ));
         }
+        let ours = self.dialer.local.as_ref().and_then(|it| it.cluster_id());
         match &node.leader {
-            None => Ok(Answer::Unknown(conn)),
             Some(leader) if leader == address || (is_listed && node.claims_to_lead) => {
                 self.accept(conn, leader, &node, deadline).map(Answer::Leads)
             }
+            // It must not count as a voter that answers.
+            _ if ours.zip(node.cluster_id()).is_some_and(|(ours, its)| ours != its) => {
+                Err(Error::internal("belongs to another cluster"))
+            }
+            None => Ok(Answer::Unknown(conn)),
             Some(leader) => Ok(Answer::Follows(conn, leader.clone())),
         }
     }
