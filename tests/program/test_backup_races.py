@@ -3,7 +3,9 @@
 import json
 import re
 import time
+from contextlib import closing
 
+import libdqlitepy
 import pytest
 from mock_store import MockStore, as_json, error
 from stores import KEYS, ok
@@ -26,7 +28,8 @@ def mock(isolated, monkeypatch):
 def test_retention_keeps_a_purged_database_that_is_filled_again_meanwhile(tmp_path, mock):
     refilled, purged = names = [f"app.db_{number:016x}" for number in range(2)]
     with servers(tmp_path, 1) as cluster:
-        ok("--create", cluster.list, "dqlitepy-run", "CREATE TABLE databases(name, path, state, importer, deletion)")
+        with closing(libdqlitepy.connect(addresses=cluster.list, database="dqlitepy-run")) as catalog:
+            catalog.executescript("CREATE TABLE databases(name, path, state, importer, deletion)")
         for name in names:
             ok("--create", cluster.list, name, "CREATE TABLE t(a)")
         ok("backup", cluster.list, STORE)

@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import shutil
+import subprocess
 import time
 from pathlib import Path
 
 import pytest
 from mock_store import MockStore
 from stores import KEYS, Folder, Follower, fails, listed, ok, query_backup, rfc3339, sql, write_and_wait
-from support import free_address, wait_until
+from support import PROGRAM, free_address, wait_until
 from support.harness import Cluster
-from support.program import Server, run, servers, status
+from support.program import Server, all_vote, run, servers, status
 
 pytestmark = pytest.mark.usefixtures("isolated")
 
@@ -196,3 +198,25 @@ def test_an_option_that_was_left_in_place_drops_no_writes(node: Cluster, folder:
     folder.write(dismissal, b"")
     with new_cluster("dismissed", *options) as dismissed:
         assert sql(dismissed, ROWS) == "good"
+
+
+@pytest.mark.skipif("DQLITEPY_EARLIER_PROGRAM" not in os.environ, reason="DQLITEPY_EARLIER_PROGRAM names no earlier release")
+def test_members_of_two_releases_share_the_store(folder: Folder, tmp_path: Path) -> None:
+    earlier = Path(os.environ["DQLITEPY_EARLIER_PROGRAM"])
+    with Cluster(tmp_path, 3, node=Server) as cluster:
+        for member in cluster.nodes:
+            member.arguments = ("--restore-from", folder.name, "--backup", folder.name, "--require-tls", "no")
+            member.serve(program=earlier)
+        wait_until(lambda: all_vote(cluster), 30, "three voters")
+        write_and_wait(cluster, folder, 1, "CREATE TABLE t(a)")
+        for number, member in enumerate(cluster.nodes):
+            assert member.stop() == 0
+            member.serve()
+            wait_until(lambda: all_vote(cluster), 30, "three voters")
+            write_and_wait(cluster, folder, 2 + number, f"INSERT INTO t VALUES ({number})")
+            for program in earlier, PROGRAM:
+                subprocess.run([program, "backup", cluster.list, folder.name], check=True, timeout=60)
+        ok("status", "--check", "--backup", folder.name, cluster.list)
+    assert [path.suffix for path in folder.root.glob("v2/.clusters/0000000*-*")] == [".claimed"]
+    subprocess.run([earlier, "backup", "--verify", folder.name], check=True, timeout=60)
+    assert query_backup(folder, ROWS) == ["0,1,2"]

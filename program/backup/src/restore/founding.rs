@@ -186,11 +186,14 @@ impl FirstStart {
                     continue;
                 }
                 (Claim::None { is_empty }, Some(Origin { store, .. })) => {
-                    let checked = is_empty
-                        .then(|| first_start::require_store(&**store).and_then(|()| catalog::databases(&**store)));
-                    let expects_claim = checked.as_ref().is_some_and(|it| !it.as_ref().is_ok_and(Vec::is_empty));
-                    if !(expects_claim && began.elapsed() < CLAIM_WAIT) {
-                        checked.transpose().map_err(explain)?;
+                    let has_backups = || {
+                        first_start::require_store(&**store)?;
+                        Ok(!catalog::databases(&**store)?.is_empty())
+                    };
+                    // Without the founder's claim, this member must not serve in place of a store that is missing.
+                    let expects_claim = if is_empty { has_backups() } else { Ok(false) };
+                    if began.elapsed() >= CLAIM_WAIT || matches!(expects_claim, Ok(false)) {
+                        expects_claim.map_err(explain)?;
                         log::info!("this node has joined a cluster, so it restores nothing itself");
                         break;
                     }

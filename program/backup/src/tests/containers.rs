@@ -340,6 +340,13 @@ impl Model {
             16 => {
                 (0..12).for_each(|_| self.tick(false));
                 let early = self.found();
+                // The store may have refused the record of the restore.
+                if early.id.0.is_multiple_of(2) {
+                    self.world
+                        .state()
+                        .files
+                        .retain(|path, _| !path.contains(&early.id.to_string()));
+                }
                 self.write(path);
                 if self.below(2) == 0 {
                     self.stop();

@@ -34,7 +34,7 @@ pub(super) struct Database {
 #[derive(Clone, Default)]
 pub(super) struct Cluster {
     pub(super) is_down: bool,
-    /// It runs in a copy of that cluster's data directory, and reports that id.
+    /// It reports this id in place of its own, as a copy of that cluster's data directory does.
     pub(super) twin_of: Option<ClusterId>,
     /// The last digit of its address, and its term, which rises with each new address.
     pub(super) port: u64,

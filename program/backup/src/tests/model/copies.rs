@@ -2,9 +2,10 @@
 
 use super::{KEEP, Model, PRODUCTION, STAGING};
 use crate::format::codec::Identities;
+use crate::format::names::ClusterId;
 use crate::restore::freshness::judge;
 use crate::restore::plan::Plan;
-use crate::tests::simulation::{Cluster, for_each_seed};
+use crate::tests::simulation::{Cluster, for_each_seed, work};
 use crate::writing::single;
 
 impl Model {
@@ -127,6 +128,20 @@ fn a_backup_that_outlives_its_cluster_does_not_outdate_the_heir() {
         .is_down = true;
     model.world.state().pass(60_000);
     model.rebuild(STAGING);
-    supervisor.finish(&crate::tests::simulation::work);
+    supervisor.finish(&work);
     model.back_up(STAGING).unwrap();
+}
+
+#[test]
+fn a_cluster_without_an_id_writes_only_to_the_store_of_its_members() {
+    let mut model = Model::new(1);
+    let cluster = Cluster {
+        twin_of: Some(ClusterId::UNKNOWN),
+        ..Cluster::default()
+    };
+    model.found(STAGING, cluster);
+    model.write(STAGING, "a", true);
+    model.back_up(STAGING).unwrap();
+    model.change_address(STAGING);
+    assert!(model.back_up(STAGING).is_err());
 }
