@@ -2,12 +2,20 @@
 
 from __future__ import annotations
 
+import math
+import random
+import re
+import struct
 import subprocess
+import sys
+from contextlib import closing
 from pathlib import Path
 
+import libdqlitepy
 import pytest
 from support.harness import Cluster
 from support.program import run
+from support.seeds import chosen_seed
 
 
 @pytest.fixture(scope="module")
@@ -141,3 +149,19 @@ def test_the_reported_texts_are_those_of_sqlite(db: tuple[str, str], tmp_path: P
     done = run(*db, table, f".import --csv {path} n", f"SELECT {','.join(f'typeof({name})' for name in names)} FROM n")
     assert done.returncode == 0, done.stderr
     assert [f'column "{name}"' in done.stderr for name in names] == [it == "text" for it in done.stdout.strip().split("|")]
+
+
+@pytest.mark.parametrize("mode", ["csv", "tabs", "list"])
+def test_every_real_survives_an_export_and_an_import(db: tuple[str, str], tmp_path: Path, mode: str) -> None:
+    dice, path = random.Random(chosen_seed(1)), tmp_path / "reals"
+    reals = [1767312000.123456, 0.1 + 0.2, 5e-324, sys.float_info.max, sys.float_info.min, math.inf, -math.inf, 1e15, 2.0**63]
+    reals += [real for real in struct.unpack("2000d", dice.randbytes(16000)) if not math.isnan(real)]
+    reals += [dice.random() * 10 ** dice.randrange(12) for _ in range(1000)]
+    with closing(libdqlitepy.connect(addresses=[db[0]], database=db[1])) as connection:
+        connection.executescript(f"CREATE TABLE {mode}_out(id, r REAL); CREATE TABLE {mode}_in(id, r REAL)")
+        connection.executemany(f"INSERT INTO {mode}_out VALUES (?, ?)", list(enumerate(reals)))
+        connection.commit()
+        path.write_text(run(*db, f".mode {mode}", f"SELECT * FROM {mode}_out").stdout)
+        assert [float(re.split(r"[,|\t]", line)[1]) for line in path.read_text().splitlines()] == reals
+        assert run(*db, f".mode {mode}", f".import {path} {mode}_in").returncode == 0
+        assert [real for (real,) in connection.execute(f"SELECT r FROM {mode}_in ORDER BY rowid")] == reals

@@ -352,5 +352,6 @@ def test_a_new_orphan_does_not_pass_for_an_old_one(db):
 @pytest.mark.parametrize("first", ["PRAGMA foreign_keys = ON;", ""])
 def test_a_script_that_drops_an_unrelated_parent_leaves_no_orphans(db, first):
     quiet(*db, PARENT + CHILD)
-    assert read(db, first + "CREATE TABLE x(id PRIMARY KEY, up REFERENCES x); DROP TABLE IF EXISTS p;").returncode == 0
+    done = read(db, first + "CREATE TABLE x(id PRIMARY KEY, up REFERENCES x); DROP TABLE IF EXISTS p;")
+    assert (done.returncode, "PRAGMA foreign_keys = ON" in done.stderr) == ((0, False) if first else (1, True))
     assert quiet(*db, "PRAGMA foreign_key_check") == ""

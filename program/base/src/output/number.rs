@@ -16,6 +16,11 @@ pub(super) fn exact(number: f64) -> String {
     }
 }
 
+/// Formats a number for an export. It looks like `display`, but has as many digits as are needed to parse back to the number.
+pub(super) fn exported(number: f64) -> String {
+    special(number, "9.0e+999").unwrap_or_else(|| general(&format!("{number:e}"), 15))
+}
+
 fn special(number: f64, infinity: &str) -> Option<String> {
     if number.is_nan() {
         return Some("null".to_owned());

@@ -74,9 +74,10 @@ impl<'a> Printer<'a> {
             if column > 0 {
                 line.extend_from_slice(between.as_bytes());
             }
-            match self.format.mode {
-                Mode::Quote => line.extend(sql(value, text::literal)),
-                Mode::Csv => line.extend(csv(value, &self.format.null, between)),
+            match (self.format.mode, value) {
+                (Mode::Quote, _) => line.extend(sql(value, text::literal)),
+                (_, ValueRef::Real(real)) => line.extend(number::exported(*real).into_bytes()),
+                (Mode::Csv, _) => line.extend(csv(value, &self.format.null, between)),
                 _ => line.extend(plain(value, &self.format.null)),
             }
         }
