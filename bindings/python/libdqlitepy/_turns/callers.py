@@ -49,11 +49,13 @@ class Flow:
 
     task: Caller | None
     thread: int
+    thread_lives: Caller  # since Python 3.14, the Thread object of an ended thread keeps its context
     context: Caller | None  # of its task
     ref: Caller
 
 
 _flow: ContextVar[Flow | None] = ContextVar("libdqlitepy_flow", default=None)
+_of_thread = threading.local()
 
 
 def flow() -> Caller:
@@ -61,7 +63,7 @@ def flow() -> Caller:
     known, asyncio = _flow.get(), sys.modules.get("asyncio")
     # As `running_task`, without the cost of a call.
     if not (running := asyncio and hasattr(asyncio, "current_task") and asyncio._get_running_loop() and asyncio.current_task()):
-        if known and not known.task and known.thread == threading.get_ident():
+        if known and not known.task and known.thread == threading.get_ident() and known.thread_lives():
             return known.ref
     elif known and known.task and known.task() is running:
         return known.ref
@@ -72,6 +74,7 @@ def flow() -> Caller:
     if context is None or not (known and known.context and known.context() is context and has_ended(known.ref)):
         _flow.set(known := Flow())
     known.task, known.context = weakref.ref(running) if running else None, None if context is None else weakref.ref(context)
+    known.thread_lives = weakref.ref(vars(_of_thread).setdefault("sign", Flow()))
     known.thread, known.ref = threading.get_ident(), weakref.ref(known)
     return known.ref
 
@@ -79,7 +82,9 @@ def flow() -> Caller:
 def has_ended(flow: Caller | None) -> bool:
     if not (it := flow and flow()):
         return True
-    return bool(it.task) and (not (running := it.task()) or running.done())
+    if not it.task:
+        return not it.thread_lives()
+    return not (running := it.task()) or running.done()
 
 
 class OfMaker(Coroutine[Any, Any, T]):
