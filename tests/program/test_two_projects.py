@@ -232,7 +232,11 @@ class World:
             found = json.loads(run("doctor", "--json", member.dir).stdout or "{}")
             return found.get("last_index", 0)
 
-        self.wait(lambda: min(map(index, other.members)) > index(left), "a longer log")
+        def is_longer():
+            run(other.pinned_list(), "app.db", f"INSERT INTO t VALUES ('{other.name}', 'filler');" * 50)
+            return min(map(index, other.members)) > index(left)
+
+        self.wait(is_longer, "a longer log")
         # A member compares its databases with the others' when it starts.
         self.stop(left)
         left.start()
