@@ -7,7 +7,6 @@
  *   1. What most programs need
  *        to begin      dqlitepy_open
  *        to write      dqlitepy_session_exec, dqlitepy_session_exec_values, dqlitepy_session_run_transaction
- *        from threads  dqlitepy_session_run_exclusive
  *        to read       dqlitepy_session_query_values, dqlitepy_rows_step, dqlitepy_rows_row, dqlitepy_rows_close
  *        to end        dqlitepy_session_close, dqlitepy_shutdown
  *        for errors    dqlitepy_last_error, dqlitepy_free
@@ -274,7 +273,8 @@ extern "C" {
 #define DQLITEPY_READ_LOCAL_ONLY 256
 
 /**
- * Foreign key mode: DROP TABLE keeps other tables' rows while the latest PRAGMA foreign_keys has said OFF (default). Since 0.6.0.
+ * Foreign key mode: DROP TABLE keeps other tables' rows while the latest PRAGMA foreign_keys has said OFF (default).
+ * Until that PRAGMA is set, a DROP TABLE that would change them fails with DQLITEPY_SQL + 19. Since 0.6.0.
  */
 #define DQLITEPY_FOREIGN_KEYS_DEFAULT 0
 
@@ -459,6 +459,17 @@ extern "C" {
 #define DQLITEPY_STATE_STOPPED 16
 
 /**
+ * Flag of dqlitepy_sql_classify: the statement may return rows. A change has this flag only with RETURNING. Since 0.10.0.
+ */
+#define DQLITEPY_SQL_ROWS 1
+
+/**
+ * Flag of dqlitepy_sql_classify: the text reads last_insert_rowid(), changes(), total_changes() or pragma_data_version.
+ * Since 0.10.0.
+ */
+#define DQLITEPY_SQL_COUNTERS 2
+
+/**
  * Flag for dqlitepy_session_restore: allows restoring into a database that already has tables, and replaces them.
  */
 #define DQLITEPY_RESTORE_REPLACE 1
@@ -527,8 +538,7 @@ typedef struct {
 } dqlitepy_value;
 
 /**
- * Runs the statements of a transaction for dqlitepy_session_run_transaction or dqlitepy_session_run_exclusive, on the caller's
- * thread.
+ * Runs the statements of a transaction for dqlitepy_session_run_transaction, on the caller's thread.
  *
  * It must close its rows and return. It must not commit, and must have no other effects that may not happen twice.
  * Since 0.9.0, it may skip a failed statement: if that has ended the transaction, as with ON CONFLICT ROLLBACK, all later ones and
@@ -864,16 +874,17 @@ int dqlitepy_rows_close(dqlitepy_handle rows);
  * If the callback or the commit returns DQLITEPY_TRANSACTION_LOST, the transaction runs again: ten times at most, and only until
  * the session's timeout has passed. It is not repeated if dqlitepy_session_interrupt, an operator or a limit has ended it.
  *
- * Prefer dqlitepy_session_run_exclusive, which is also safe if threads share the session.
+ * The callback owns the session, so threads can share it. The calls of other threads and of queues wait until this one returns, or
+ * fail with DQLITEPY_TIMEOUT after the session's timeout. So the callback must not wait for such a call, nor use a statement handle
+ * that another thread runs outside a callback. dqlitepy_session_interrupt and dqlitepy_session_close still take effect at once.
  *
- * @param session a session without a transaction. Statements of other threads would become a part of this one, and be
- *   rolled back with it. If threads share the session, use dqlitepy_session_run_exclusive
+ * @param session a session on which no thread begins transactions in another way
  * @param callback runs the statements
  * @param data is passed to the callback; may be NULL
- * @note Blocks as dqlitepy_session_exec, for each statement.
+ * @note Waits for other threads up to the session's timeout, and then blocks as dqlitepy_session_exec, for each statement.
  * @return DQLITEPY_OK: committed once. DQLITEPY_UNKNOWN: perhaps committed. DQLITEPY_MISUSE: a transaction was open already, or
- *   the callback has left too many unread rows, so it was rolled back. Otherwise the callback's result, or as
- *   dqlitepy_session_exec
+ *   the callback has left too many unread rows, so it was rolled back. DQLITEPY_TIMEOUT: also if other threads have kept the
+ *   session. Otherwise the callback's result, or as dqlitepy_session_exec
  * @since 0.7.0
  */
 int dqlitepy_session_run_transaction(dqlitepy_handle session,
@@ -881,22 +892,16 @@ int dqlitepy_session_run_transaction(dqlitepy_handle session,
                                      void *data);
 
 /**
- * Runs a callback as dqlitepy_session_run_transaction does, and owns the session meanwhile, so that threads can share it.
+ * Does the same as dqlitepy_session_run_transaction.
  *
- * The calls of other threads and of queues wait until this one returns, or fail with DQLITEPY_TIMEOUT after the session's timeout.
- * So the callback must not wait for such a call, nor use a statement handle that another thread runs outside a callback.
- * dqlitepy_session_interrupt and dqlitepy_session_close still take effect at once.
- *
- * @param session a session on which no thread begins transactions in another way
+ * @param session as for dqlitepy_session_run_transaction
  * @param callback runs the statements
  * @param data is passed to the callback; may be NULL
- * @note Waits for other threads up to the session's timeout, and then blocks as dqlitepy_session_run_transaction.
- * @return as dqlitepy_session_run_transaction. DQLITEPY_TIMEOUT: other threads have kept the session, and nothing was changed
+ * @note Blocks as dqlitepy_session_run_transaction.
+ * @return as dqlitepy_session_run_transaction
  * @since 0.9.0
  */
-int dqlitepy_session_run_exclusive(dqlitepy_handle session,
-                                   dqlitepy_transaction_callback callback,
-                                   void *data);
+int dqlitepy_session_run_exclusive(dqlitepy_handle session, dqlitepy_transaction_callback callback, void *data);
 
 /**
  * Closes a session. An open transaction is rolled back.
@@ -1472,7 +1477,8 @@ int dqlitepy_session_set_foreign_keys(dqlitepy_handle session,
  * The session records a transaction's statements, their values and a hash of their results. If the leader is lost and the
  * transaction is known not to be committed, the session runs it again on the next leader. If every result is the same, the call
  * continues. Otherwise it returns DQLITEPY_TRANSACTION_LOST. Since 0.7.0, the session also avoids SQLITE_BUSY_SNAPSHOT if the
- * transaction's reads are unchanged. See docs/using/replay.md.
+ * transaction's reads are unchanged. A transaction that had the write lock continues only if nobody has committed since.
+ * See docs/using/replay.md.
  *
  * @param session a session without an open transaction
  * @param max_bytes the limit of the record, such as DQLITEPY_REPLAY_LIMIT; a larger transaction is not replayed. 0 switches
@@ -1817,7 +1823,8 @@ int dqlitepy_statement_set_begin(dqlitepy_handle statement,
  * Executes the statement with its bound values. Result rows are discarded.
  *
  * @param statement the statement
- * @param last_insert_id_out receives the rowid of an INSERT or REPLACE, else 0; may be NULL
+ * @param last_insert_id_out receives last_insert_rowid() after an INSERT or REPLACE, else 0; may be NULL. After an upsert that updates,
+ *   and for a table WITHOUT ROWID, that is an earlier statement's row: use RETURNING there
  * @param rows_affected_out receives the number of changed rows, 0 on failure; may be NULL
  * @note Blocks as dqlitepy_session_exec.
  * @return as dqlitepy_session_exec. Also DQLITEPY_MISUSE if the statement's session is closed, or if another thread is using the
@@ -2208,7 +2215,11 @@ int dqlitepy_session_resume(dqlitepy_handle session,
  *
  * The spare gets the session's cluster, certificate, PRAGMAs, restriction, fence, timeout, replay, column descriptions and limit of
  * results. Both share one read mode. The spare sees the session's commits in every mode, and waits for a write of unknown outcome.
- * It has its own last_insert_rowid() and changes(). Interrupting or closing the session ends the spare's calls too.
+ * Interrupting or closing the session ends the spare's calls too.
+ *
+ * Each call gives the spare the session's last_insert_rowid(). Its queries fail with DQLITEPY_MISUSE if they name changes(),
+ * total_changes() or pragma_data_version. An idle session lends its connection to a spare that has none, and takes it back at its own
+ * next call. If the spare is in use then, the session continues as after a lost connection.
  *
  * @param session the session
  * @param earlier a spare from an earlier call, or 0. This call never closes it
@@ -2301,6 +2312,10 @@ int dqlitepy_session_exec_writes(dqlitepy_handle session,
  * result carries the same token. Each submitted request gives exactly one result. Requests on one session, its statements and
  * its rows run in the order of submission. Up to 64 sessions run in parallel. Sessions inside a transaction may exceed that
  * limit.
+ *
+ * A transaction can be submitted without waiting. If one of its statements fails or is cancelled, a COMMIT that was submitted
+ * before that result was polled fails with DQLITEPY_TRANSACTION_LOST, and the caller has to roll back. If BEGIN has failed, or the
+ * failure has rolled back, the statements that were submitted until then fail with DQLITEPY_SQL + 4, up to the next ROLLBACK.
  *
  * All functions dqlitepy_queue_session_..., dqlitepy_queue_statement_... and dqlitepy_queue_rows_... copy their arguments, do
  * not block, and return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_FULL, DQLITEPY_SHUTDOWN (the queue was
@@ -2875,6 +2890,8 @@ int dqlitepy_node_exec(dqlitepy_handle handle,
 /**
  * Executes one SQL statement and returns its rows as a JSON array of objects, with keys in the order of the columns.
  *
+ * Of several columns named `id`, the last has the key `id`, and the earlier ones `id:1`, `id:2` and so on (since 0.10.0).
+ *
  * Integers are exact. A real is written as the shortest text that parses back to the same number. Infinity is written as 9e999.
  * BOOLEAN columns give true or false; DATE, DATETIME and TIMESTAMP columns give RFC 3339. Texts and blobs are strings, in which
  * bytes that are not UTF-8 are escaped as \udc80 to \udcff. Few parsers besides Python's read those; the others need
@@ -3055,6 +3072,37 @@ int dqlitepy_client_leader(dqlitepy_handle handle, char **address_out);
  * @since 0.1.0
  */
 int dqlitepy_client_cluster(dqlitepy_handle handle, char **json_out);
+
+/**
+ * Lets the leader end the open transaction for another writer, if every change in it has failed.
+ *
+ * A driver that begins transactions implicitly calls this after a failed first change, because its user may never roll back. The offer
+ * lasts until a change succeeds. The leader ends the transaction once it has been idle for 2 s while another writer waits. Repeat the
+ * call before a statement if a second has passed: it fails once shorter pauses add up to 2 s.
+ *
+ * @param session the session
+ * @note Blocks as dqlitepy_session_exec.
+ * @return as dqlitepy_session_exec; roll back after a failure. DQLITEPY_MISUSE without such a transaction
+ * @since 0.10.0
+ */
+int dqlitepy_session_offer_lock(dqlitepy_handle session);
+
+/**
+ * Tells a driver what the first statement of a text does, without compiling it.
+ *
+ * @param sql the text
+ * @param sql_size its size in bytes, or a negative number if it ends with a NUL
+ * @param keyword_out receives the statement's keyword behind any WITH clause, in capitals, such as "SELECT" or "REPLACE". It is empty
+ *   if the text has no known one. The caller frees it with dqlitepy_free; NULL on failure
+ * @param flags_out receives a sum of DQLITEPY_SQL_ROWS and DQLITEPY_SQL_COUNTERS; may be NULL
+ * @note Does not block.
+ * @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_NOMEM
+ * @since 0.10.0
+ */
+int dqlitepy_sql_classify(const char *sql,
+                          int64_t sql_size,
+                          char **keyword_out,
+                          int *flags_out);
 
 /* ======== Administration - nodes ======== */
 

@@ -74,6 +74,8 @@ enum { DQLITEPY_STATE_TEMPORARY = 2 };
 enum { DQLITEPY_STATE_COUNTERS = 4 };
 enum { DQLITEPY_STATE_FOREIGN_KEYS_OFF = 8 };
 enum { DQLITEPY_STATE_STOPPED = 16 };
+enum { DQLITEPY_SQL_ROWS = 1 };
+enum { DQLITEPY_SQL_COUNTERS = 2 };
 enum { DQLITEPY_RESTORE_REPLACE = 1 };
 enum { DQLITEPY_RESTORE_EMPTY_FIRST = 2 };
 enum { DQLITEPY_LOG_DEBUG = 1 };
@@ -243,6 +245,8 @@ int dqlitepy_client_add(dqlitepy_handle handle, dqlitepy_node_id id, const char 
 int dqlitepy_client_remove(dqlitepy_handle handle, dqlitepy_node_id id);
 int dqlitepy_client_leader(dqlitepy_handle handle, char **address_out);
 int dqlitepy_client_cluster(dqlitepy_handle handle, char **json_out);
+int dqlitepy_session_offer_lock(dqlitepy_handle session);
+int dqlitepy_sql_classify(const char *sql, int64_t sql_size, char **keyword_out, int *flags_out);
 int dqlitepy_node_recover(dqlitepy_handle handle);
 int dqlitepy_node_check_recovery(dqlitepy_handle handle);
 int dqlitepy_node_change_address(dqlitepy_handle handle);

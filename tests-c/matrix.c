@@ -74,6 +74,8 @@ static const struct callee {
 	CALLEE(session_state, "ieoT"),
 	CALLEE(session_resume, "ieN"),
 	CALLEE(session_spare, "ieUH"),
+	CALLEE(session_offer_lock, "ie"),
+	CALLEE(sql_classify, "iszTo"),
 	CALLEE(session_prepare_write, "ieszH"),
 	CALLEE(session_exec_writes, "ieMCw"),
 	CALLEE(session_prepare_unchecked, "ieszH"),

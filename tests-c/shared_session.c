@@ -146,10 +146,9 @@ static void run_model(runner run, int count)
 	CHECK_OK(dqlitepy_shutdown());
 }
 
-/* Each of the two threads has its own session. */
 static void a_callback_stores_all_or_nothing(void)
 {
-	run_model(dqlitepy_session_run_transaction, 2);
+	run_model(dqlitepy_session_run_transaction, THREADS);
 }
 
 static void exclusive_callbacks_harm_no_other_thread(void)
@@ -166,16 +165,14 @@ static void *insert_with_code(void *data)
 
 static int await_other_thread(void *data, dqlitepy_handle db)
 {
-	const struct client *client = data;
 	pthread_t thread;
-	if (client->run == dqlitepy_session_run_exclusive)
-		CHECK_OK(dqlitepy_session_set_timeout(db, 50));
+	CHECK_OK(dqlitepy_session_set_timeout(db, 50));
 	CHECK_INT(pthread_create(&thread, NULL, insert_with_code, data), 0);
 	CHECK_INT(pthread_join(thread, NULL), 0);
 	return dqlitepy_session_set_timeout(db, 0);
 }
 
-static void another_thread_times_out_or_joins(void)
+static void another_thread_times_out(void)
 {
 	struct client client = { .db = open_database(free_address(), 0), .run = dqlitepy_session_run_exclusive };
 	CHECK_OK(client.run(client.db, await_other_thread, &client));
@@ -183,8 +180,7 @@ static void another_thread_times_out_or_joins(void)
 	check_rows(&client);
 	client.run = dqlitepy_session_run_transaction;
 	CHECK_OK(client.run(client.db, await_other_thread, &client));
-	CHECK_OK(client.code);
-	client.rows[0] = 1;
+	CHECK_INT(client.code, DQLITEPY_TIMEOUT);
 	check_rows(&client);
 	CHECK_OK(dqlitepy_session_close(client.db));
 	CHECK_OK(dqlitepy_shutdown());
@@ -195,7 +191,7 @@ int main(int argc, char **argv)
 	static const struct test tests[] = {
 		{ "a_callback_stores_all_or_nothing", a_callback_stores_all_or_nothing, 0 },
 		{ "exclusive_callbacks_harm_no_other_thread", exclusive_callbacks_harm_no_other_thread, 0 },
-		{ "another_thread_times_out_or_joins", another_thread_times_out_or_joins, 0 },
+		{ "another_thread_times_out", another_thread_times_out, 0 },
 		{ NULL, NULL, 0 },
 	};
 	return check_main(argc, argv, tests);

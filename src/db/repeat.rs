@@ -10,14 +10,10 @@ use crate::error::{Kind, Result};
 const MOST_ATTEMPTS: u32 = 10;
 
 impl SharedSession {
-    /// Like `run_transaction`, but the calls of other threads wait until it returns.
-    pub(crate) fn run_exclusive<F: Copy + Eq>(&self, body: impl Fn() -> Option<F>, lost: F) -> Result<Option<F>> {
-        let _owner = self.own(self.deadline())?;
-        self.run_transaction(body, lost)
-    }
-
-    /// Commits unless `body` returns a failure, which is passed on. `lost` is its failure for a lost transaction.
+    /// Commits unless `body` returns a failure, which is passed on. `lost` is its failure for a lost transaction. The calls of
+    /// other threads wait until this returns.
     pub(crate) fn run_transaction<F: Copy + Eq>(&self, body: impl Fn() -> Option<F>, lost: F) -> Result<Option<F>> {
+        let _owner = self.own(self.deadline())?;
         let (deadline, interrupts, mut attempts) = (self.deadline(), self.interrupts(), 0);
         loop {
             attempts += 1;

@@ -3,8 +3,8 @@
 use std::ffi::{c_char, c_int};
 use std::mem::MaybeUninit;
 
-use crate::db::{PreparedStatement, ResultRows, SharedSession};
-use crate::ffi::guard::{check_memory, guard_always_on, guard_on, with};
+use crate::db::{PreparedStatement, ResultRows, SharedSession, statements};
+use crate::ffi::guard::{check_memory, guard, guard_always_on, guard_on, with};
 use crate::ffi::{alloc, args, dqlitepy_handle, object, rows, rows_handle, statement};
 use crate::{handle, memory};
 
@@ -20,6 +20,12 @@ pub const DQLITEPY_STATE_FOREIGN_KEYS_OFF: c_int = 8;
 /// Flag of dqlitepy_session_state: do not repeat the lost transaction automatically. An operator or the limit for idle transactions
 /// has ended it, or two leaders have failed while they ran it. Since 0.6.0.
 pub const DQLITEPY_STATE_STOPPED: c_int = 16;
+
+/// Flag of dqlitepy_sql_classify: the statement may return rows. A change has this flag only with RETURNING. Since 0.10.0.
+pub const DQLITEPY_SQL_ROWS: c_int = 1;
+/// Flag of dqlitepy_sql_classify: the text reads last_insert_rowid(), changes(), total_changes() or pragma_data_version.
+/// Since 0.10.0.
+pub const DQLITEPY_SQL_COUNTERS: c_int = 2;
 
 /// The changes of one statement of dqlitepy_session_exec_writes. Since 0.7.0.
 #[repr(C)]
@@ -116,7 +122,11 @@ pub unsafe extern "C" fn dqlitepy_session_resume(session: dqlitepy_handle, saved
 ///
 /// The spare gets the session's cluster, certificate, PRAGMAs, restriction, fence, timeout, replay, column descriptions and limit of
 /// results. Both share one read mode. The spare sees the session's commits in every mode, and waits for a write of unknown outcome.
-/// It has its own last_insert_rowid() and changes(). Interrupting or closing the session ends the spare's calls too.
+/// Interrupting or closing the session ends the spare's calls too.
+///
+/// Each call gives the spare the session's last_insert_rowid(). Its queries fail with DQLITEPY_MISUSE if they name changes(),
+/// total_changes() or pragma_data_version. An idle session lends its connection to a spare that has none, and takes it back at its own
+/// next call. If the spare is in use then, the session continues as after a lost connection.
 ///
 /// @param session the session
 /// @param earlier a spare from an earlier call, or 0. This call never closes it
@@ -143,9 +153,69 @@ pub unsafe extern "C" fn dqlitepy_session_spare(
                 Ok(spare) if session.matches(&spare) => earlier,
                 _ => session.open_spare()?.map_or(Ok(0), handle::insert)?,
             };
+            if let Ok(spare) = object::<SharedSession>(*out) {
+                session.equip(&spare);
+            }
             Ok(())
         }),
     )
+}
+
+/// Lets the leader end the open transaction for another writer, if every change in it has failed.
+///
+/// A driver that begins transactions implicitly calls this after a failed first change, because its user may never roll back. The offer
+/// lasts until a change succeeds. The leader ends the transaction once it has been idle for 2 s while another writer waits. Repeat the
+/// call before a statement if a second has passed: it fails once shorter pauses add up to 2 s.
+///
+/// @param session the session
+/// @note Blocks as dqlitepy_session_exec.
+/// @return as dqlitepy_session_exec; roll back after a failure. DQLITEPY_MISUSE without such a transaction
+/// @since 0.10.0
+#[unsafe(no_mangle)]
+pub extern "C" fn dqlitepy_session_offer_lock(session: dqlitepy_handle) -> c_int {
+    guard_on(session, || object::<SharedSession>(session)?.offer_lock())
+}
+
+/// Tells a driver what the first statement of a text does, without compiling it.
+///
+/// @param sql the text
+/// @param sql_size its size in bytes, or a negative number if it ends with a NUL
+/// @param keyword_out receives the statement's keyword behind any WITH clause, in capitals, such as "SELECT" or "REPLACE". It is empty
+///   if the text has no known one. The caller frees it with dqlitepy_free; NULL on failure
+/// @param flags_out receives a sum of DQLITEPY_SQL_ROWS and DQLITEPY_SQL_COUNTERS; may be NULL
+/// @note Does not block.
+/// @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_NOMEM
+/// @since 0.10.0
+///
+/// # Safety
+/// `sql` is NULL or readable for its size, and the other pointers are NULL or writable.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_sql_classify(
+    sql: *const c_char,
+    sql_size: i64,
+    keyword_out: *mut *mut c_char,
+    flags_out: *mut c_int,
+) -> c_int {
+    // SAFETY: the caller's promise.
+    let (flags, keyword) = unsafe {
+        (
+            args::optional_out(flags_out),
+            args::out_text(keyword_out, "keyword_out"),
+        )
+    };
+    guard(|| {
+        // SAFETY: the caller's promise.
+        let first = statements(unsafe { args::text_of(sql, sql_size, "sql") }?).next();
+        *keyword? = alloc::handed_over(first.as_ref().map_or("", |it| it.keyword()).into())?;
+        if let Some(it) = first {
+            let has_counters = !it.spare && it.counters().next().is_some();
+            args::set(
+                flags,
+                c_int::from(it.rows) * DQLITEPY_SQL_ROWS + c_int::from(has_counters) * DQLITEPY_SQL_COUNTERS,
+            );
+        }
+        Ok(())
+    })
 }
 
 /// Runs any statement with its bound values, as dqlitepy_statement_query does, and also counts its changes for

@@ -30,6 +30,10 @@ fn submit(queue: dqlitepy_handle, token: u64, work: impl FnOnce() -> Result<Work
 /// its rows run in the order of submission. Up to 64 sessions run in parallel. Sessions inside a transaction may exceed that
 /// limit.
 ///
+/// A transaction can be submitted without waiting. If one of its statements fails or is cancelled, a COMMIT that was submitted
+/// before that result was polled fails with DQLITEPY_TRANSACTION_LOST, and the caller has to roll back. If BEGIN has failed, or the
+/// failure has rolled back, the statements that were submitted until then fail with DQLITEPY_SQL + 4, up to the next ROLLBACK.
+///
 /// All functions dqlitepy_queue_session_..., dqlitepy_queue_statement_... and dqlitepy_queue_rows_... copy their arguments, do
 /// not block, and return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_FULL, DQLITEPY_SHUTDOWN (the queue was
 /// closed) or DQLITEPY_INTERNAL (no thread could be started). The request was submitted only if they return DQLITEPY_OK. A

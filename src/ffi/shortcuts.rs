@@ -8,8 +8,7 @@ use crate::ffi::guard::{check_memory, explained, guard_code_on, guard_on, with};
 use crate::ffi::queue::text_and_values;
 use crate::ffi::{args, dqlitepy_handle, dqlitepy_value, object, ret, rows_handle};
 
-/// Runs the statements of a transaction for dqlitepy_session_run_transaction or dqlitepy_session_run_exclusive, on the caller's
-/// thread.
+/// Runs the statements of a transaction for dqlitepy_session_run_transaction, on the caller's thread.
 ///
 /// It must close its rows and return. It must not commit, and must have no other effects that may not happen twice.
 /// Since 0.9.0, it may skip a failed statement: if that has ended the transaction, as with ON CONFLICT ROLLBACK, all later ones and
@@ -112,16 +111,17 @@ pub unsafe extern "C" fn dqlitepy_session_query_values(
 /// If the callback or the commit returns DQLITEPY_TRANSACTION_LOST, the transaction runs again: ten times at most, and only until
 /// the session's timeout has passed. It is not repeated if dqlitepy_session_interrupt, an operator or a limit has ended it.
 ///
-/// Prefer dqlitepy_session_run_exclusive, which is also safe if threads share the session.
+/// The callback owns the session, so threads can share it. The calls of other threads and of queues wait until this one returns, or
+/// fail with DQLITEPY_TIMEOUT after the session's timeout. So the callback must not wait for such a call, nor use a statement handle
+/// that another thread runs outside a callback. dqlitepy_session_interrupt and dqlitepy_session_close still take effect at once.
 ///
-/// @param session a session without a transaction. Statements of other threads would become a part of this one, and be
-///   rolled back with it. If threads share the session, use dqlitepy_session_run_exclusive
+/// @param session a session on which no thread begins transactions in another way
 /// @param callback runs the statements
 /// @param data is passed to the callback; may be NULL
-/// @note Blocks as dqlitepy_session_exec, for each statement.
+/// @note Waits for other threads up to the session's timeout, and then blocks as dqlitepy_session_exec, for each statement.
 /// @return DQLITEPY_OK: committed once. DQLITEPY_UNKNOWN: perhaps committed. DQLITEPY_MISUSE: a transaction was open already, or
-///   the callback has left too many unread rows, so it was rolled back. Otherwise the callback's result, or as
-///   dqlitepy_session_exec
+///   the callback has left too many unread rows, so it was rolled back. DQLITEPY_TIMEOUT: also if other threads have kept the
+///   session. Otherwise the callback's result, or as dqlitepy_session_exec
 /// @since 0.7.0
 ///
 /// # Safety
@@ -133,20 +133,16 @@ pub unsafe extern "C" fn dqlitepy_session_run_transaction(
     data: *mut c_void,
 ) -> c_int {
     // SAFETY: the caller's promise.
-    guard_code_on(session, || unsafe { run_callback(session, callback, data, false) })
+    guard_code_on(session, || unsafe { run_callback(session, callback, data) })
 }
 
-/// Runs a callback as dqlitepy_session_run_transaction does, and owns the session meanwhile, so that threads can share it.
+/// Does the same as dqlitepy_session_run_transaction.
 ///
-/// The calls of other threads and of queues wait until this one returns, or fail with DQLITEPY_TIMEOUT after the session's timeout.
-/// So the callback must not wait for such a call, nor use a statement handle that another thread runs outside a callback.
-/// dqlitepy_session_interrupt and dqlitepy_session_close still take effect at once.
-///
-/// @param session a session on which no thread begins transactions in another way
+/// @param session as for dqlitepy_session_run_transaction
 /// @param callback runs the statements
 /// @param data is passed to the callback; may be NULL
-/// @note Waits for other threads up to the session's timeout, and then blocks as dqlitepy_session_run_transaction.
-/// @return as dqlitepy_session_run_transaction. DQLITEPY_TIMEOUT: other threads have kept the session, and nothing was changed
+/// @note Blocks as dqlitepy_session_run_transaction.
+/// @return as dqlitepy_session_run_transaction
 /// @since 0.9.0
 ///
 /// # Safety
@@ -158,7 +154,7 @@ pub unsafe extern "C" fn dqlitepy_session_run_exclusive(
     data: *mut c_void,
 ) -> c_int {
     // SAFETY: the caller's promise.
-    guard_code_on(session, || unsafe { run_callback(session, callback, data, true) })
+    guard_code_on(session, || unsafe { run_callback(session, callback, data) })
 }
 
 /// # Safety
@@ -167,7 +163,6 @@ unsafe fn run_callback(
     session: dqlitepy_handle,
     callback: dqlitepy_transaction_callback,
     data: *mut c_void,
-    is_exclusive: bool,
 ) -> Result<c_int> {
     check_memory()?;
     let callback = callback.ok_or_else(|| Error::invalid("callback is NULL"))?;
@@ -175,9 +170,5 @@ unsafe fn run_callback(
     let call = || unsafe { callback(data, session) };
     let body = || Some(explained(session, call)).filter(|code| *code != ret::DQLITEPY_OK);
     let (shared, lost) = (object::<SharedSession>(session)?, ret::DQLITEPY_TRANSACTION_LOST);
-    let failure = match is_exclusive {
-        true => shared.run_exclusive(body, lost)?,
-        false => shared.run_transaction(body, lost)?,
-    };
-    Ok(failure.unwrap_or(ret::DQLITEPY_OK))
+    Ok(shared.run_transaction(body, lost)?.unwrap_or(ret::DQLITEPY_OK))
 }

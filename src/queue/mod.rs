@@ -20,7 +20,7 @@ use std::time::Instant;
 use parking_lot::{Condvar, Mutex};
 
 use crate::client::Changed;
-use crate::db::{SharedSession, Subscription};
+use crate::db::{SharedSession, Subscription, Ticket};
 use crate::error::{Error, Kind, Result};
 use crate::fork::PerProcess;
 use crate::limits;
@@ -70,7 +70,7 @@ struct State {
     /// The number of queue slots (`Place`) that are reserved for requests not yet submitted.
     reserved: usize,
     pending: HashMap<u64, Pending>,
-    done: VecDeque<Completion>,
+    done: VecDeque<(Completion, Unpolled)>,
 }
 
 /// A request that has not ended yet.
@@ -78,6 +78,19 @@ struct Pending {
     token: u64,
     closes: bool,
     by: Completer,
+    unpolled: Unpolled,
+}
+
+/// Follows a request and then its result. Dropping it records that later requests are submitted with knowledge of that result.
+#[derive(Default)]
+struct Unpolled(Option<Arc<Ticket>>);
+
+impl Drop for Unpolled {
+    fn drop(&mut self) {
+        if let Some(ticket) = &self.0 {
+            ticket.note_polled(IDS.load(Ordering::SeqCst));
+        }
+    }
 }
 
 /// The event that will complete a request.
@@ -171,7 +184,7 @@ impl Queue {
         if taken.try_reserve_exact(count).is_err() {
             count = count.min(FEW);
         }
-        taken.extend(state.done.drain(..count));
+        taken.extend(state.done.drain(..count).map(|(completion, _)| completion));
         if state.done.is_empty() {
             self.0.ready.clear();
         } else {
@@ -192,7 +205,8 @@ impl Queue {
         }
         let subscriptions = state.unsubscribe(|it| it.token == token);
         for _ in &subscriptions {
-            self.0.put(&mut state, token, Err(crate::client::cancelled()));
+            self.0
+                .put(&mut state, token, Err(crate::client::cancelled()), Unpolled::default());
         }
         // What the requests hold is let go without the lock.
         drop(state);
@@ -259,11 +273,11 @@ impl QueueState {
             Completer::Thread(cancellation) => cancellation.explain(outcome),
             Completer::Change(_) => outcome,
         };
-        self.put(state, pending.token, outcome);
+        self.put(state, pending.token, outcome, pending.unpolled);
     }
 
-    fn put(&self, state: &mut State, token: u64, outcome: Result<Outcome>) {
-        state.done.push_back(Completion { token, outcome });
+    fn put(&self, state: &mut State, token: u64, outcome: Result<Outcome>, unpolled: Unpolled) {
+        state.done.push_back((Completion { token, outcome }, unpolled));
         self.ready.signal();
     }
 
@@ -283,11 +297,11 @@ impl Place {
         let Some(queue) = self.0.take() else {
             return Err(closed());
         };
-        let id = IDS.fetch_add(1, Ordering::Relaxed);
+        let id = IDS.fetch_add(1, Ordering::SeqCst);
         let request = Request {
             id,
             lane: work.session().map_or(ALONE | id, |session| Arc::as_ptr(session) as u64),
-            cancellation: Arc::new(Cancellation::of(&work)),
+            cancellation: Arc::new(Cancellation::of(&work, id)),
             work,
             queue: Arc::clone(&queue),
         };
@@ -319,7 +333,7 @@ impl Place {
         let Some(queue) = self.0.take() else {
             return Err(closed());
         };
-        let id = IDS.fetch_add(1, Ordering::Relaxed);
+        let id = IDS.fetch_add(1, Ordering::SeqCst);
         let notice = || -> Changed {
             let notice = Notice {
                 id,
@@ -334,11 +348,19 @@ impl Place {
             return Err(closed());
         }
         match session.on_change(since, notice)? {
-            Ok(version) => queue.put(&mut state, token, Ok(Outcome::Version(version))),
+            Ok(version) => queue.put(&mut state, token, Ok(Outcome::Version(version)), Unpolled::default()),
             Err(subscription) => {
                 let by = Completer::Change(subscription);
-                let closes = false;
-                state.pending.insert(id, Pending { token, closes, by });
+                let (closes, unpolled) = (false, Unpolled::default());
+                state.pending.insert(
+                    id,
+                    Pending {
+                        token,
+                        closes,
+                        by,
+                        unpolled,
+                    },
+                );
             }
         }
         Ok(())
@@ -371,6 +393,7 @@ impl Request {
         Pending {
             token,
             closes: self.work.closes(),
+            unpolled: Unpolled(self.cancellation.ticket.clone()),
             by: Completer::Thread(Arc::clone(&self.cancellation)),
         }
     }

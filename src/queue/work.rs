@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::client::{Cancel, Connector, WakeSlot, cancelled};
-use crate::db::{BoundStatement, Changes, PreparedStatement, ResultRows, SharedSession};
+use crate::db::{BoundStatement, Changes, PreparedStatement, ResultRows, SharedSession, Ticket, leaves_open};
 use crate::error::{Error, Kind, Result};
 use crate::limits::{self, Timeout};
 use crate::node::Node;
@@ -47,6 +47,8 @@ pub(super) struct Cancellation {
     session: Option<Arc<SharedSession>>,
     /// The interrupt handle for a request that opens a session. Other requests are interrupted through their session.
     opening: Arc<WakeSlot>,
+    /// None unless the request runs a statement.
+    pub(super) ticket: Option<Arc<Ticket>>,
 }
 
 impl Work {
@@ -66,10 +68,28 @@ impl Work {
         matches!(self, Self::CloseRows(_) | Self::CloseSession(_))
     }
 
+    fn ticket(&self, id: u64) -> Option<Arc<Ticket>> {
+        let begins = match self {
+            Self::Script(_, sql) | Self::Select(_, sql) => leaves_open(sql),
+            Self::Exec(bound) | Self::Query(bound) | Self::Batch(bound) => bound.begins_transaction(),
+            Self::Whole(..) | Self::LoadRows(_) => false,
+            _ => return None,
+        };
+        Some(Ticket::new(id, begins))
+    }
+
     pub(super) fn run(self, cancellation: &Cancellation) -> Result<Outcome> {
         let session = self.session().cloned();
         let mut failed = None;
+        let is_inside = || session.as_ref().is_some_and(|it| it.in_transaction().unwrap_or(false));
+        let (was_inside, watched) = (is_inside(), session.as_ref().zip(cancellation.ticket.as_ref()));
+        if let Some((session, ticket)) = watched {
+            session.unseen.enter(ticket, was_inside);
+        }
         let done = cancellation.cancel.cover(|| self.call(cancellation, &mut failed));
+        if let Some((session, ticket)) = watched {
+            session.unseen.leave(ticket, done.is_err(), was_inside || is_inside());
+        }
         let Some(session) = session else { return done };
         done.or_else(|error| {
             let error = match error.kind() {
@@ -126,8 +146,9 @@ fn loaded(rows: ResultRows) -> Outcome {
 }
 
 impl Cancellation {
-    pub(super) fn of(work: &Work) -> Self {
+    pub(super) fn of(work: &Work, id: u64) -> Self {
         Self {
+            ticket: work.ticket(id),
             cancel: Arc::default(),
             session: work.session().cloned(),
             opening: Arc::default(),
@@ -136,6 +157,9 @@ impl Cancellation {
 
     /// Cancels the request, whether it is running or waiting.
     pub(super) fn request(&self) {
+        if let (Some(session), Some(ticket)) = (&self.session, &self.ticket) {
+            session.unseen.note_cancelled(ticket);
+        }
         match &self.session {
             Some(session) => session.wake().cancel(&self.cancel),
             None => self.opening.close(cancelled()),

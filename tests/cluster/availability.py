@@ -2,7 +2,7 @@
 
 * With a connected majority, calls succeed, in a cluster of any size and on a member of any role.
 * Planned operations cause no error. They must end too, so they wait for a transaction only for a limited time.
-* With replay, a transaction whose results stay the same does not notice a lost leader.
+* With replay, a transaction does not notice a lost leader, unless another writer has come between.
 * The write lock works as in SQLite: a writer waits for its holder, and for the writers that came earlier.
 
 A sentence in the manual is no reason for a failure. If a storm reports one, correct the product.
@@ -41,7 +41,14 @@ ONE_WAY = ("cut", "reject")
 # The extension's words for a transaction that has lost its lock.
 LOST_IN_EXTENSION = ("the write lock was lost", "the transaction is gone")
 # A replay would be wrong, was cancelled, or might crash one leader after the other.
-LOST_DESPITE_REPLAY = ("had another result", "interrupted", "has ended the session", "two leaders", "again and again")
+LOST_DESPITE_REPLAY = (
+    "had another result",
+    "another writer has committed",
+    "interrupted",
+    "has ended the session",
+    "two leaders",
+    "again and again",
+)
 
 
 def host_of(operation: Operation) -> int:

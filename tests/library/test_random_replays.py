@@ -1,8 +1,8 @@
 """Runs random transactions with replay and on plain SQLite, while connections and leaders are lost.
 
 Sometimes another writer gets between a loss and its replay. The model then repeats the transaction itself: the session must fail
-if and only if a result differs, or the transaction has read the database's version. A transaction that an operator has ended must
-fail too. Every other error is needless, and fails the test.
+if and only if a result differs, the transaction has read the database's version, or it had the write lock and the other writer has
+changed something. A transaction that an operator has ended must fail too. Every other error is needless, and fails the test.
 """
 
 import asyncio
@@ -18,7 +18,7 @@ import pytest
 from libdqlitepy import aio
 from support import wait_until
 from support.harness import voters
-from support.releases import also_mixed
+from support.releases import EARLIER, needs_earlier
 from support.seeds import chosen_seed
 
 from .random_calls import ALL, FLOOD, SCHEMA, SEEDS, TABLES, expect, numbers, random_call
@@ -94,16 +94,20 @@ class Pair:
     async def meet_other_writer(self, dice, proxy, client, pool):
         """Returns the transaction's fate."""
         key = dice.randrange(60)
-        write = dice.choice([f"REPLACE INTO t (k) VALUES ({key})", f"UPDATE t SET v = 'other' WHERE k % 9 = {key % 9}"])
+        replace = f"REPLACE INTO t (k, v) VALUES ({key}, 'other {self.changes}')"
+        write = dice.choice([replace, f"UPDATE t SET v = 'other' WHERE k % 9 = {key % 9} AND v IS NOT 'other'"])
+        # The rows of a closed cursor of asyncio may still be arriving.
+        await self.run("execute", "SELECT 1", (), ALL)
         self.model.rollback()
         rows = self.model.execute(TABLES[0]).fetchall()
         self.model.execute(write)
-        self.changes += rows != self.model.execute(TABLES[0]).fetchall()
+        has_changed = rows != self.model.execute(TABLES[0]).fetchall()
+        self.changes += has_changed
         is_same = all(expect(self.model, *call) == seen for call, seen in self.calls)
         # The proxy's thread reads the version while the session is in a call.
         reads_version = key % 10 == 0
         self.saw_version |= reads_version
-        had_lock = any(call[1].startswith(("INSERT", "UPDATE", "DELETE", "BEGIN IMMEDIATE")) for call, _ in self.calls)
+        had_lock = any(it.database == self.name and it.write_lock_ms is not None for it in client.sessions().sessions)
 
         def commit_when_awaited():
             wait_until(lambda: any(it.database == self.name and it.state == "waiting" for it in client.sessions().sessions))
@@ -120,14 +124,16 @@ class Pair:
                 self.other.execute(write)
 
         proxy.cut("'lost'", meanwhile)
-        if is_same and not self.saw_version:
+        if is_same and not self.saw_version and not (had_lock and has_changed):
             await self.run("execute", "SELECT 'lost'", (), ALL)
             return "survived"
-        with pytest.raises(libdqlitepy.TransactionLostError, match="version" if self.saw_version else "another result|UNIQUE"):
+        fate = "differed" if not is_same else "saw version" if self.saw_version else "overtaken"
+        reason = "version" if self.saw_version else "another writer" if is_same else "another result|UNIQUE"
+        with pytest.raises(libdqlitepy.TransactionLostError, match=reason):
             await self.fetch("SELECT 'lost'")
         assert proxy.fault is None, "the transaction was lost before the other writer's turn"
         await self.check_lost()
-        return "saw version" if is_same else "differed"
+        return fate
 
     async def meet_operator(self, dice, proxy, client):
         """Returns the transaction's fate."""
@@ -208,26 +214,47 @@ def lose_connections(new_node, seed):
         asyncio.run(play(seed, 500, [node.address], lambda name: libdqlitepy.connect(node, name, autocommit=True), disturb))
     print(fates)
     # The default seed must meet every fate.
-    assert len(fates) >= (4 if chosen_seed(seed) else 6) and fates["survived"] and fates["differed"]
+    assert len(fates) >= (4 if chosen_seed(seed) else 7) and fates["survived"] and fates["overtaken"] and fates["differed"]
     assert metric("replays") > before + 40
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(2))
-@also_mixed
-def test_killed_leaders(tmp_path, seed, earlier):
-    """In a mixed cluster, the first leader returns with the earlier release."""
-    libraries = [earlier] if earlier else []
+def test_killed_leaders(tmp_path, seed):
     before = metric("replays")
 
     async def disturb(step, *_):
         if step % 25 == 24:
             leader = members.settle()
             leader.kill()
-            if libraries:
-                leader.library = libraries.pop()
             leader.start()
 
     with voters(tmp_path, 3) as members:
         asyncio.run(play(seed, 300, members.addresses, members.connect, disturb))
     assert metric("replays") > before + 10
+
+
+@pytest.mark.long
+@needs_earlier
+@pytest.mark.parametrize("libraries", ["old old", "old new", "new old"])
+def test_an_earlier_leader_replays_only_transactions_without_the_lock(tmp_path, libraries):
+    with voters(tmp_path, 1) as members, ExitStack() as stack:
+        node = members[1]
+        first, second = ({"old": EARLIER, "new": node.library}[word] for word in libraries.split())
+
+        def restart(library):
+            node.kill()
+            node.library = library
+            node.start()
+
+        restart(first)
+        reader, writer = (stack.enter_context(closing(members.connect(replay=True))) for _ in range(2))
+        writer.executescript("CREATE TABLE t AS SELECT 7 AS a; BEGIN IMMEDIATE; DELETE FROM t")
+        reader.executescript("BEGIN; SELECT * FROM t")
+        restart(second)
+        assert reader.execute("SELECT a FROM t").fetchall() == [(7,)]
+        with pytest.raises(libdqlitepy.TransactionLostError, match=r"cannot tell.*run_transaction"):
+            writer.execute("COMMIT")
+        writer.rollback()
+        writer.run_transaction(lambda db: db.execute("UPDATE t SET a = a + 1"))
+        assert writer.execute("SELECT a FROM t").fetchall() == [(8,)]

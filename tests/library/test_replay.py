@@ -65,11 +65,48 @@ def test_each_part_of_a_result_is_compared(scene, part):
     (call, change), db = RESULTS[part], scene.begin()
     attempt(call, db) if callable(call) else attempt(db.execute, call)
     replays, mismatches, errors = counters()
-    scene.proxy.cut("'lost'", lambda: scene.other.execute("CREATE TABLE unrelated(a)"))
+    scene.proxy.cut("'lost'")
     assert db.execute("SELECT 'lost'").fetchall() == [("lost",)]
     assert counters() == (replays + 1, mismatches, errors)
     scene.fail("had another result", lambda: scene.other.execute(change))
     assert counters()[:2] == (replays + 1, mismatches + 1) and counters()[2] > errors
+
+
+LOCKS = [
+    "BEGIN IMMEDIATE",
+    "BEGIN EXCLUSIVE; SELECT * FROM mark",
+    "BEGIN; INSERT INTO mark VALUES (0); DELETE FROM mark",
+    "BEGIN; DELETE FROM mark RETURNING m",
+    "BEGIN; INSERT INTO t VALUES (1, 1)",
+    "SAVEPOINT s; SELECT * FROM mark; DELETE FROM mark",
+]
+
+
+@pytest.mark.parametrize("pipelined", [False, True])
+@pytest.mark.parametrize("meanwhile", ["", CHANGE, f"{CHANGE}; UPDATE t SET a = 2 WHERE id = 2"])
+@pytest.mark.parametrize("lock", LOCKS)
+def test_a_transaction_with_the_lock_is_replayed_only_if_nobody_has_committed(scene, lock, meanwhile, pipelined):
+    scene.connect(replay=True, pipelined_commits=pipelined)
+    for sql in lock.split(";"):
+        attempt(scene.db.execute, sql)
+    [(read_beside,)] = scene.rows("SELECT a FROM t WHERE id = 2")
+    scene.proxy.cut("INTO mark", lambda: scene.other.executescript(meanwhile))
+    if meanwhile:
+        with pytest.raises(TransactionLostError, match="another writer has committed.*run_transaction"):
+            scene.db.execute("INSERT INTO mark VALUES (?)", [read_beside])
+        scene.check_lost()
+    else:
+        scene.db.execute("INSERT INTO mark VALUES (?)", [read_beside - 1])
+        scene.commit()
+
+
+def test_other_commits_prevent_no_replay_before_the_lock_or_in_another_database(scene):
+    scene.db.execute("BEGIN")
+    scene.db.execute("SELECT * FROM mark").fetchall()
+    scene.proxy.cut("INTO mark", lambda: scene.other.execute(CHANGE))
+    scene.db.execute("INSERT INTO mark VALUES (1)")
+    with closing(libdqlitepy.connect(scene.node, f"beside-{scene.name}", autocommit=True)) as beside:
+        scene.commit(lambda: beside.execute("CREATE TABLE t(a)"))
 
 
 def test_a_random_value_matters_only_if_the_caller_has_seen_it(scene):
@@ -271,7 +308,7 @@ def test_data_version_shows_a_commit_between_two_connections(scene, replay):
     scene.connect(replay=replay)
     first = version()
     if replay:
-        scene.begin()
+        scene.db.execute("BEGIN")
     scene.proxy.cut("id = 1", lambda: scene.other.execute(CHANGE))
     second = version()
     scene.db.commit()

@@ -182,6 +182,7 @@ BUGS = {
     "other_cluster": "lost update|stale pages|wrong pages",
     "overtaking_entry": r"node \d+ has failed: broken invariant",
     "pending_grant": "former instance",
+    "replay_into_held_lock": "lost update",
     "replay_of_conflict_without_first_read": "lost update|stale pages|wrong pages",
     "replay_of_unknown_commit": "wrong outcome",
     "replay_without_last_result": "lost update|stale pages|wrong pages",

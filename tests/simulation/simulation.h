@@ -329,6 +329,7 @@ bool has_recovered(micros since);
 	X(STATEMENTS_DONE, "transaction of a session acknowledged") \
 	X(REPLAYED, "transaction replayed") \
 	X(COMMIT_REPLAYED, "transaction replayed after a lost commit") \
+	X(REPLAY_OVERTAKEN, "replay has met a commit since its write lock") \
 	X(REPLAY_DIFFERED, "replay has had another result") \
 	X(CONFLICT_RESOLVED, "transaction continued after a conflict") \
 	X(SKEW_REFUSED, "conflict kept for a page that was only read") \

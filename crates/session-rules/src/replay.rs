@@ -2,6 +2,7 @@
 //!
 //! A replay is a new transaction with the same statements. If all its results equal those that the caller has received, the caller
 //! cannot tell the two apart. So the cluster needs no knowledge of replays to keep transactions serializable.
+//! A transaction that had the write lock also needs an unchanged database (`check_lock`).
 
 mod origin;
 mod values;
@@ -14,7 +15,7 @@ use crate::error::{Error, Kind};
 use crate::failure::{Failed, code, was_stopped};
 use crate::variation::keeps;
 use crate::wire::{SESSION_ENDED, Value};
-pub use origin::{Origin, RESTORE_STEP, time_to_yield};
+pub use origin::{Origin, RESTORE_STEP, check_lock, kept_fingerprint, time_to_yield};
 pub use values::Values;
 
 /// The default limit of a record, in bytes.
@@ -80,6 +81,10 @@ pub enum Obstacle {
     /// The `Origin` could not be read.
     UnknownOrigin,
     OtherDatabase,
+    /// The transaction had the write lock, and the database has changed since.
+    OtherCommit,
+    /// The transaction had the write lock, and a leader has reported no fingerprint.
+    UnknownContent,
     /// The step with this number, counted from 1, has another result.
     Mismatch(usize),
     /// The replay has lost its own connection.
@@ -107,6 +112,13 @@ impl fmt::Display for Obstacle {
             Self::LeaseLost => f.write_str("the session's lease is lost"),
             Self::UnknownOrigin => f.write_str("the leader did not report the database's schema version"),
             Self::OtherDatabase => f.write_str("the database may have been deleted or restored"),
+            Self::OtherCommit => f.write_str(
+                "another writer has committed since it got the write lock (run_transaction repeats such a transaction)",
+            ),
+            Self::UnknownContent => f.write_str(
+                "it had the write lock, and a leader cannot tell whether another writer has committed since, as with 0.9 and \
+                 go-dqlite (run_transaction repeats such a transaction)",
+            ),
             Self::Mismatch(step) => write!(f, "its statement {step}, counting BEGIN, had another result"),
             Self::LostAgain => f.write_str("the connection was lost again and again"),
             Self::Failed(error) => f.write_str(crate::failure::cause_of(error)),

@@ -76,6 +76,10 @@ impl BoundStatement {
         &self.session
     }
 
+    pub(crate) fn begins_transaction(&self) -> bool {
+        self.begin.is_some() || matches!(self.sql.get().kind, Sql::Begin | Sql::BeginReadOnly | Sql::Savepoint(_))
+    }
+
     pub(crate) fn exec(&self) -> Result<Changes> {
         exec(&self.session, &self.sql, self.first(), self.begin)
     }

@@ -8,7 +8,7 @@ mod spare;
 mod streaming;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, ReentrantMutex};
@@ -21,7 +21,9 @@ use crate::db::session::local_reads::Reads;
 use crate::db::session::pipelined::pipelining_of_environment;
 use crate::db::session::replay::replay_of_environment;
 use crate::db::session::reset::{self, StateReport};
+use crate::db::session::spare::GivenRowid;
 use crate::db::session::template::Template;
+use crate::db::session::unseen::Unseen;
 use crate::db::session::{Changes, Session};
 use crate::error::{Error, Kind, Result};
 use crate::limits::{self, Timeout};
@@ -60,7 +62,7 @@ pub(crate) struct SharedSession {
     keeper: Mutex<Weak<Keeper>>,
     /// Is closed with the node's handle, if the session has one. Leases outlive `wake`.
     node_calls: Arc<WakeSlot>,
-    /// Locked first by each call, and by `run_exclusive` across all its calls.
+    /// Locked first by each call, and by `run_transaction` across all its calls.
     owner: ReentrantMutex<()>,
     /// Locked together with `core` during a call. It knows its owner, so a callback of that call does not wait for itself.
     caller: ReentrantMutex<()>,
@@ -81,8 +83,16 @@ pub(crate) struct SharedSession {
     in_transaction: AtomicBool,
     /// The same for its settings. Spare sessions share the value until one of them changes a setting.
     template: Mutex<Arc<Template>>,
+    /// The same for its last rowid. In a spare, it is the one that `core` gets at each call.
+    rowid: Mutex<GivenRowid>,
+    /// The spare that has the connections of `core`.
+    borrower: Mutex<Option<Weak<Self>>>,
+    /// The session of a spare.
+    lender: OnceLock<Weak<Self>>,
     /// Is shared with the replay of `core`, because a read of the version does not wait for a running call.
     has_read_version: Arc<AtomicBool>,
+    /// Is shared with `core`, because a queue cancels requests during a call.
+    pub(crate) unseen: Arc<Unseen>,
     closed: AtomicBool,
     defers_prepare: AtomicBool,
     foreign_keys: Mutex<ForeignKeyMode>,
@@ -155,7 +165,11 @@ impl SharedSession {
             database: name.to_owned(),
             metrics: Arc::clone(core.metrics()),
             has_read_version: Arc::clone(&core.replay.has_read_version),
+            unseen: Arc::clone(&core.unseen),
             template: Mutex::new(Arc::new(Template::of(&core))),
+            rowid: Mutex::new(core.rowid_for_spare()),
+            borrower: Mutex::default(),
+            lender: OnceLock::new(),
             core: Mutex::new(core),
             connector,
             keeper: Mutex::default(),
@@ -184,6 +198,7 @@ impl SharedSession {
 
     /// Interrupts running calls and closes the connection, which rolls back an open transaction.
     pub(crate) fn close(&self) {
+        self.give_back();
         self.closed.store(true, Ordering::Release);
         self.wake
             .close(Error::new(Kind::Shutdown, "the session was closed during the call"));
@@ -241,6 +256,10 @@ impl SharedSession {
 
     pub(crate) fn state(&self) -> Result<StateReport> {
         self.call(|core, _| Ok(reset::report(core)))
+    }
+
+    pub(crate) fn offer_lock(&self) -> Result<()> {
+        self.call_sql("", Session::offer_lock)
     }
 
     pub(crate) fn leader(&self) -> Result<String> {

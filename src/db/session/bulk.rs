@@ -139,7 +139,9 @@ impl Connection {
             Response::Result {
                 last_insert_id: count,
                 rows_affected,
+                fingerprint,
             } if (1..=sent as i64).contains(&count) => {
+                self.note_fingerprint(fingerprint);
                 *done = count as usize;
                 Ok(Changes {
                     last_insert_id: 0,

@@ -10,6 +10,7 @@ use dqlitepy_session_rules::policy::{RECONNECT_PAUSE, Scope, Situation, Step, Tr
 use dqlitepy_session_rules::replay::is_lost_leader;
 
 use super::call::Call;
+use super::empty::Progress;
 use super::failure::{self, Failed};
 use super::lost_leaders::LostLeaders;
 use super::replay::{self, recording, recovery, survey};
@@ -38,7 +39,14 @@ impl Session {
         if self.is_managed {
             return self.execute_managed(statement, call, deadline);
         }
-        let (began, was_inside) = (Instant::now(), self.is_inside());
+        if !call.only_compiles() && !call.continues() {
+            // A read-only transaction has nothing to store, and ROLLBACK succeeds even without its connection.
+            if statement.kind == Sql::Commit && self.is_read_only() {
+                return self.execute(&Statement::of("ROLLBACK"), call, deadline);
+            }
+            self.check_unseen(statement, deadline)?;
+        }
+        let (began, was_inside, was_in_transaction) = (Instant::now(), self.is_inside(), self.in_transaction());
         if !call.continues() {
             (self.place, self.select_wrote) = (local_reads::place_for(self, statement, call), false);
         }
@@ -49,10 +57,16 @@ impl Session {
             true => self.run_pipelined(statement, call, began, deadline),
             false => self.run(statement, call, began, deadline),
         };
+        let progress = if was_in_transaction {
+            self.progress
+        } else {
+            Progress::Nothing
+        };
+        self.progress = progress.after(statement, !call.only_compiles(), done.is_err());
         if self.replay.is_on() {
             recording::after(self, statement, call, was_inside, &done);
         }
-        if self.place == Place::Leader && !call.only_compiles() {
+        if self.place == Place::Leader && self.may_have_shown_data(statement, call, &done) {
             self.reads.note_leader();
         }
         match (call.category(statement), &done) {
@@ -61,6 +75,23 @@ impl Session {
             (None, Ok(_)) => {}
         }
         done
+    }
+
+    fn is_read_only(&self) -> bool {
+        self.leader.transaction.is_read_only() || self.copy.connection.is_inside()
+    }
+
+    /// Returns false if the caller has learned nothing of the database, so that a bounded read need not catch up with the leader.
+    fn may_have_shown_data(&self, statement: &Statement<'_>, call: &Call<'_>, done: &Result<Changes>) -> bool {
+        match (done.as_ref().map_err(Error::kind), &statement.kind) {
+            _ if call.only_compiles() => false,
+            _ if call.has_rows() => true,
+            (Err(Kind::NoLeader | Kind::Timeout | Kind::Retry | Kind::TransactionLost | Kind::Interrupted), _) => false,
+            (_, Sql::Begin | Sql::BeginReadOnly) => !matches!(call, Call::Exec(_) | Call::Query(..) | Call::Begin(_)),
+            // A pipelined transaction has seen commits that were still pending at its statements.
+            (_, Sql::Rollback) => self.settings.pipelines_commits,
+            _ => true,
+        }
     }
 
     /// The record keeps the caller's own BEGIN, so a replay waits for its turn.
@@ -294,6 +325,12 @@ impl Session {
     }
 
     fn send(&mut self, statement: &Statement<'_>, call: &mut Call<'_>, deadline: Instant) -> Attempt<Changes> {
+        if let Some(rowid) = self
+            .given_rowid
+            .filter(|_| statement.kind == Sql::Read && !call.continues())
+        {
+            self.apply_counters(rowid, statement, deadline)?;
+        }
         let text = self
             .settings
             .replacement(statement, || self.state.data_version_offset(self.leader.number));

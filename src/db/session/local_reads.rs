@@ -57,7 +57,10 @@ impl Reads {
             ReadMode::Linearizable => LINEARIZABLE,
             ReadMode::Bounded(age) => BOUNDED | u64::try_from(age.as_millis()).unwrap_or(u64::MAX) << AGE_AT,
         };
-        self.leader_at.advance(BootTime::now());
+        // `note_leader` records nothing in the mode `Leader`.
+        if self.setting.load(Ordering::Acquire) == 0 {
+            self.leader_at.advance(BootTime::now());
+        }
         self.setting
             .store(mode | if local_only { LOCAL_ONLY } else { 0 }, Ordering::Release);
     }
@@ -153,7 +156,7 @@ impl LocalCopy {
 #[inline]
 pub(super) fn place_for(session: &mut Session, statement: &Statement<'_>, call: &Call<'_>) -> Place {
     let is_local = match session.copy.connection.in_transaction() {
-        true => !call.only_compiles(),
+        true => !call.only_compiles() || (statement.kind == Sql::Read && matches!(call, Call::Prepare(_))),
         false => {
             (statement.spare || matches!(statement.kind, Sql::BeginReadOnly))
                 && !matches!(call, Call::Describe(_))

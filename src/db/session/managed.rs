@@ -13,7 +13,7 @@ impl Session {
         if self.in_transaction() {
             return Err(Error::misuse(
                 "this call begins a transaction of its own: commit or roll back the open one first. Threads that share a \
-                 session must all use dqlitepy_session_run_exclusive",
+                 session must all use dqlitepy_session_run_transaction",
             ));
         }
         self.exec(&Statement::of("BEGIN IMMEDIATE"), deadline)?;

@@ -7,13 +7,14 @@
 //! | --- | --- |
 //! | the session | `settings` has what the caller has chosen, and `state` what its SQL has left |
 //! | a connection | `connection`, once for the leader and once for the local copy (`local_reads`) |
-//! | a transaction | `transaction`, `managed`, and the record in `replay` |
+//! | a transaction | `transaction`, `managed`, `empty`, `unseen`, and the record in `replay` |
 //! | a call | `call`, `lost_leaders`, and the policy's `Tries` |
 
 pub(super) mod bulk;
 pub(super) mod call;
 pub(super) mod columns;
 pub(super) mod connection;
+mod empty;
 mod execute;
 pub(super) mod foreign_keys;
 pub(super) mod local_reads;
@@ -26,9 +27,12 @@ pub(super) mod replay;
 pub(super) mod reset;
 mod saved;
 pub(super) mod settings;
+pub(super) mod spare;
 mod state;
 pub(super) mod template;
 mod transaction;
+pub(super) mod unseen;
+mod unused;
 pub(super) mod variants;
 mod whole;
 
@@ -52,12 +56,15 @@ use connection::describe::Description;
 use connection::pipeline::Begun;
 use connection::rows::{Receiver, each_value};
 use connection::{Connection, Role};
+use empty::Progress;
 use local_reads::{LocalCopy, Reads};
 use part::Part;
 use replay::Replay;
 use settings::Settings;
+use spare::GivenRowid;
 use state::ConnectionState;
 use transaction::{Cause, Transaction};
+use unseen::Unseen;
 
 /// The last inserted rowid and the number of rows that a statement has changed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -112,6 +119,12 @@ pub(crate) struct Session {
     pub(super) select_wrote: bool,
     /// Whether the transaction is that of a caller's function, which only the library may commit.
     is_managed: bool,
+    progress: Progress,
+    /// Is set only in the spares of `dqlitepy_session_spare`.
+    pub(super) given_rowid: Option<GivenRowid>,
+    pub(super) unseen: Arc<Unseen>,
+    /// The error for all statements, until the database is found to have content.
+    pub(super) refusal_if_unused: Option<String>,
 }
 
 impl Session {
@@ -133,6 +146,10 @@ impl Session {
             place: Place::Leader,
             select_wrote: false,
             is_managed: false,
+            progress: Progress::Nothing,
+            given_rowid: None,
+            unseen: Arc::default(),
+            refusal_if_unused: None,
         }
     }
 

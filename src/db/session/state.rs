@@ -89,6 +89,24 @@ impl ConnectionState {
         skipped.saturating_add(self.first_data_version)
     }
 
+    pub(super) fn known_rowid(&self) -> Option<i64> {
+        match self.rowid {
+            Rowid::Zero => Some(0),
+            Rowid::Known(rowid) => Some(rowid),
+            Rowid::Unreported | Rowid::Lost => None,
+        }
+    }
+
+    pub(super) fn forget_reported_rowid(&mut self) {
+        if !self.has_tried_write {
+            self.rowid = Rowid::Zero;
+        }
+    }
+
+    pub(super) fn has_tried_write(&self) -> bool {
+        self.has_tried_write
+    }
+
     pub(super) fn has_counters(&self) -> bool {
         self.has_tried_write || matches!(self.rowid, Rowid::Known(_))
     }

@@ -18,6 +18,7 @@ pub(in crate::db) struct Template {
     fence: Option<Fence>,
     restriction: Restriction,
     replay_limit: u64,
+    refusal_if_unused: Option<String>,
     undecided: Arc<Mutex<Option<Writer>>>,
 }
 
@@ -31,6 +32,7 @@ impl Template {
             fence: session.settings.fence.clone(),
             restriction: session.settings.restriction,
             replay_limit: session.replay.limit,
+            refusal_if_unused: session.refusal_if_unused.clone(),
             undecided: Arc::clone(&session.undecided),
         }
     }
@@ -44,6 +46,7 @@ impl Template {
             && self.fence == session.settings.fence
             && self.restriction == session.settings.restriction
             && self.replay_limit == session.replay.limit
+            && self.refusal_if_unused == session.refusal_if_unused
     }
 
     /// Gives the settings to a session that has not connected yet. Returns true if they include a busy timeout.
@@ -54,6 +57,7 @@ impl Template {
         spare.settings.fence.clone_from(&self.fence);
         spare.settings.restriction = self.restriction;
         spare.replay.set_limit(self.replay_limit);
+        spare.refusal_if_unused.clone_from(&self.refusal_if_unused);
         spare.undecided = Arc::clone(&self.undecided);
         self.busy.limit().is_some()
     }

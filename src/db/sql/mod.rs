@@ -103,6 +103,23 @@ impl<'a> Statement<'a> {
             })
     }
 
+    /// Returns the counters that the text reads, whose values differ between connections.
+    pub(crate) fn counters(&self) -> impl Iterator<Item = &'static str> {
+        const VERSION: &str = "pragma_data_version";
+        let reads_version =
+            Tokens::new(self.text).any(|it| it.class != Class::String && Name(it.text) == Name(VERSION));
+        let functions = ["last_insert_rowid", "changes", "total_changes"].into_iter();
+        functions
+            .filter(|name| self.calls(name))
+            .chain(reads_version.then_some(VERSION))
+    }
+
+    /// Returns the keyword that says what the statement does, behind any WITH clause. Empty if there is no known one.
+    pub(crate) fn keyword(&self) -> &'static str {
+        let mut tokens = Tokens::new(self.text);
+        tokens.next().map_or("", |first| main_verb(first, tokens).0)
+    }
+
     /// Returns true if the statement begins or ends a transaction or a savepoint. Such statements are not worth
     /// preparing.
     pub(super) fn controls_transaction(&self) -> bool {
@@ -397,7 +414,7 @@ impl<'a> Iterator for Statements<'a> {
 
     fn next(&mut self) -> Option<Statement<'a>> {
         let first = self.tokens.find(|t| t.class != Class::Semicolon)?;
-        let verb = main_verb(first, self.tokens.clone());
+        let (_, verb) = main_verb(first, self.tokens.clone());
         let mut seen = Seen::default();
         seen.note(&first);
         let end = if is_trigger(first, self.tokens.clone()) {
@@ -503,19 +520,18 @@ const VERBS: [(&str, Verb); 23] = [
     ("DETACH", Verb::Attach),
 ];
 
-fn verb_of(token: &Token<&str>) -> Verb {
-    VERBS
-        .iter()
-        .find(|(word, _)| token.is(word))
-        .map_or(Verb::Unknown, |(_, verb)| *verb)
+const UNKNOWN: (&str, Verb) = ("", Verb::Unknown);
+
+fn verb_of(token: &Token<&str>) -> (&'static str, Verb) {
+    VERBS.iter().find(|(word, _)| token.is(word)).map_or(UNKNOWN, |it| *it)
 }
 
 /// Returns the statement's main keyword, such as SELECT or INSERT, skipping a leading WITH clause. After WITH, the main keyword
 /// is the first word other than AS that directly follows an outermost closing parenthesis. Taking the first known keyword would
 /// be wrong, because a keyword can be a table's name, as in `WITH replace AS ...`.
-fn main_verb(first: Token<&str>, rest: Tokens<&str>) -> Verb {
+fn main_verb(first: Token<&str>, rest: Tokens<&str>) -> (&'static str, Verb) {
     let verb = verb_of(&first);
-    if verb != Verb::With {
+    if verb.1 != Verb::With {
         return verb;
     }
     let mut depth = 0_usize;
@@ -523,18 +539,18 @@ fn main_verb(first: Token<&str>, rest: Tokens<&str>) -> Verb {
     for token in rest.take_while(|t| t.class != Class::Semicolon) {
         match token.class {
             Class::Open => depth += 1,
-            Class::Close if depth == 0 => return Verb::Unknown,
+            Class::Close if depth == 0 => return UNKNOWN,
             Class::Close => depth -= 1,
             Class::Word if closed && !token.is("AS") => {
                 let verb = verb_of(&token);
-                let fits = matches!(verb, Verb::Select | Verb::Insert | Verb::Change);
-                return if fits { verb } else { Verb::Unknown };
+                let fits = matches!(verb.1, Verb::Select | Verb::Insert | Verb::Change);
+                return if fits { verb } else { UNKNOWN };
             }
             _ => {}
         }
         closed = depth == 0 && token.class == Class::Close;
     }
-    Verb::Unknown
+    UNKNOWN
 }
 
 fn is_trigger<'a>(first: Token<&'a str>, mut rest: Tokens<&'a str>) -> bool {

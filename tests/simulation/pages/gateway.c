@@ -182,13 +182,19 @@ static void end_statement(struct exec *exec)
 		glue_file_unstage(gateway->leader->conn->glue.file);
 		glue_take_back(gateway->leader->conn);
 	}
+	const struct conn *conn = req->data;
+	bool has_fingerprint = conn->request.type == DQLITE_REQUEST_EXEC_SQL && gateway->leader->conn->in_transaction;
 	if (gateway->close_cb != NULL) {
 		close_leader(gateway);
-	} else if (exec->status == RAFT_OK && gateway->leader->conn->tells_caller) {
+	} else if (exec->status == RAFT_OK && (gateway->leader->conn->tells_caller || has_fingerprint)) {
 		/* The stamp takes the place of the row id. */
 		uint64_t *words = buffer__advance(req->buffer, 2 * sizeof *words);
 		words[0] = gateway->leader->conn->found;
 		words[1] = (uint64_t)gateway->leader->conn->changes;
+		if (has_fingerprint) {
+			glue_file_fingerprint(gateway->leader->conn->glue.file, gateway->raft->last_applied, raft_last_index(gateway->raft),
+					      buffer__advance(req->buffer, 4 * sizeof *words));
+		}
 		req->cb(req, 0, DQLITE_RESPONSE_RESULT, 0);
 	} else if (exec->status == RAFT_OK) {
 		*(uint64_t *)buffer__advance(req->buffer, sizeof(uint64_t)) = 0;

@@ -45,6 +45,8 @@ struct Transaction {
     /// For each history, the oldest version that it may read. None: another cluster had replaced that one.
     oldest: [Option<usize>; HISTORIES],
     reads: Vec<(u32, u64)>,
+    /// What its program has read through other connections, while it had the write lock.
+    reads_beside: Vec<(u32, u64)>,
     writes: Vec<(u32, u64)>,
     /// The history and the version that its commit has produced.
     place: Option<(usize, usize)>,
@@ -159,6 +161,10 @@ impl Model {
         self.transactions[id as usize].reads.push((number, stamp));
     }
 
+    pub(crate) fn read_beside(&mut self, id: u64, number: u32, stamp: u64) {
+        self.transactions[id as usize].reads_beside.push((number, stamp));
+    }
+
     pub(crate) fn write(&mut self, id: u64, number: u32, stamp: u64) {
         self.transactions[id as usize].writes.push((number, stamp));
     }
@@ -218,6 +224,7 @@ impl Model {
                 "wrong outcome: transaction {id:x} is committed twice, or after it has failed"
             ));
         }
+        transaction.reads.append(&mut transaction.reads_beside);
         if !transaction.has_read(&version) {
             let reads = &transaction.reads;
             violation(format!(

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use dqlitepy_session_rules::failure::{Attempt, Classified, Failed, ended, refused};
-use dqlitepy_session_rules::replay::{DEFAULT_LIMIT, Digest, Obstacle, Origin, Record, is_busy, is_lost_leader};
+use dqlitepy_session_rules::replay::{
+    DEFAULT_LIMIT, Digest, Obstacle, Origin, Record, check_lock, is_busy, is_lost_leader, kept_fingerprint,
+};
 use dqlitepy_session_rules::transport::{Connection as _, Transport as _};
 
 use super::programs::{pause, up_to};
@@ -14,7 +16,7 @@ use super::session::{Recorded, Session, Sql};
 use crate::client::Conn;
 use crate::error::{Kind, Result};
 use crate::model::{model, stamp};
-use crate::wire::{Params, Request, Response};
+use crate::wire::{Fingerprint, Params, Request, Response};
 use crate::world::{between, chance, election_time, reach, spawn, thread_idle, trace, violation};
 
 pub(super) const PIPELINED: &str = "BEGIN IMMEDIATE TRANSACTION dqlitepy_pipelined";
@@ -68,6 +70,7 @@ fn transact(session: &mut Session, limit: u64) -> Result<()> {
         record: Record::new(limit),
         results: Vec::new(),
         page: 0,
+        fingerprint: None,
     };
     let done = run_caller(session, &mut transaction);
     match &done {
@@ -109,9 +112,24 @@ fn run_caller(session: &mut Session, transaction: &mut Transaction) -> Result<()
             }
         }
         model().check_reads(id);
+        if transaction.has_lock() && chance(300) {
+            read_beside(id);
+        }
         pause();
     }
     transaction.call(session, Call::Commit, "COMMIT").map(drop)
+}
+
+/// Reads a page through a second connection, as a helper of a program that relies on its write lock.
+fn read_beside(id: u64) {
+    let (reader, number) = (model().begin_as_seen(), 1 + up_to(3));
+    let (mut helper, sql) = (
+        Session::new(Arc::default(), "", &Arc::default()),
+        format!("GET {reader} {number}"),
+    );
+    if let Ok(found) = helper.call(&Sql::Read, None, |helper| send(helper, Call::Get, &sql)) {
+        model().read_beside(id, number, found);
+    }
 }
 
 struct Transaction {
@@ -122,9 +140,14 @@ struct Transaction {
     results: Vec<(u32, u64)>,
     /// The page of the present call.
     page: u32,
+    fingerprint: Option<Fingerprint>,
 }
 
 impl Transaction {
+    fn has_lock(&self) -> bool {
+        self.fingerprint.is_some_and(|it| it.has_lock)
+    }
+
     fn call(&mut self, session: &mut Session, call: Call, sql: &str) -> Result<u64> {
         let id = self.id;
         let (statement, record): (_, Option<&mut dyn Recorded>) = match call {
@@ -137,6 +160,7 @@ impl Transaction {
             let is_pipelined = sql == "BEGIN IMMEDIATE" && chance(500);
             send(session, call, if is_pipelined { PIPELINED } else { sql })
         })?;
+        self.fingerprint = kept_fingerprint(self.fingerprint, session.fingerprint);
         if call == Call::Begin {
             self.origin = origin_of(session)?;
         }
@@ -162,9 +186,9 @@ impl Recorded for Transaction {
         if !self.origin.continues_in(&origin) {
             return Err(Obstacle::OtherDatabase);
         }
-        let (mut last, mut is_lost) = (0, false);
+        let (mut last, mut is_lost, mut fingerprint) = (0, false, None);
         let replayed = self.record.replay(|step| {
-            let takes_lock = is_conflict && step.call == Call::Begin;
+            let takes_lock = (is_conflict || self.has_lock()) && step.call == Call::Begin;
             let sent = send(
                 &mut twin,
                 step.call,
@@ -172,7 +196,12 @@ impl Recorded for Transaction {
             );
             is_lost = sent.as_ref().is_err_and(|failed| is_lost_leader(failed, false));
             last = sent.map_err(Failed::into_error)?;
+            fingerprint = kept_fingerprint(fingerprint, twin.fingerprint);
             Ok(step.call.digest(last))
+        });
+        let replayed = replayed.and_then(|()| match self.has_lock() {
+            true => check_lock(self.fingerprint, fingerprint),
+            false => Ok(()),
         });
         trace(|| format!("transaction {:x} is replayed: {replayed:?}", self.id));
         match replayed {
@@ -187,6 +216,7 @@ impl Recorded for Transaction {
                 (page, _) if is_conflict && page != self.page => reach(c"SKEW_REFUSED"),
                 _ => reach(c"REPLAY_DIFFERED"),
             },
+            Err(Obstacle::OtherCommit) => reach(c"REPLAY_OVERTAKEN"),
             Err(_) if is_lost => return Err(Obstacle::LostAgain),
             _ => {}
         }
@@ -214,10 +244,17 @@ pub(super) fn send(session: &mut Session, call: Call, sql: &str) -> Attempt<u64>
         _ => Request::ExecSql { db, sql, params },
     };
     let response = session.conn()?.call(&request, Instant::now());
-    match (response.map_err(|broken| ended(&call, broken))?, call) {
+    let response = response.map_err(|broken| ended(&call, broken))?;
+    let fingerprint = match response {
+        Response::Result { fingerprint, .. } => fingerprint,
+        _ => None,
+    };
+    let result = match (response, call) {
         (Response::Failure { code, message }, _) => Err(refused(&call, code, message)),
         (Response::Result { last_insert_id, .. }, Call::Get) => Ok(last_insert_id.cast_unsigned()),
         (Response::Result { rows_affected, .. }, Call::Set) => Ok(rows_affected),
         _ => Ok(0),
-    }
+    };
+    session.fingerprint = fingerprint;
+    result
 }

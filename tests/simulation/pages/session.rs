@@ -39,6 +39,8 @@ pub(crate) struct Session {
     pub(super) conn: Option<Conn>,
     is_on_copy: bool,
     pub(super) is_inside: bool,
+    /// What came with the last answer of `replays::send`.
+    pub(super) fingerprint: Option<crate::wire::Fingerprint>,
     copy: Option<Box<Session>>,
     reads: Arc<local_reads::Reads>,
 }
@@ -215,6 +217,7 @@ impl Transport for Session {
             conn: None,
             is_on_copy: false,
             is_inside: false,
+            fingerprint: None,
             copy: None,
             reads: Arc::clone(reads),
         }

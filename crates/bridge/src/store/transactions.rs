@@ -244,6 +244,20 @@ extern "C" fn glue_file_base_state(file: &File) -> BaseState {
     or_fail_node(|| file.connection.base_state())
 }
 
+/// Writes the four words that follow a RESULT inside a transaction. `applied` and `last` are indexes of raft's log.
+///
+/// # Safety
+/// `words` has room for four words.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_file_fingerprint(file: &mut File, applied: u64, last: u64, words: *mut u64) {
+    let found = or_fail_node(|| {
+        let it = file.connection.fingerprint(applied, last);
+        [it.checksum, it.index, it.changed, it.has_lock.into()].map(u64::to_le)
+    });
+    // SAFETY: the caller's promise.
+    unsafe { words.cast::<[u64; 4]>().write_unaligned(found) }
+}
+
 /// The connection has committed changes that were not polled.
 #[unsafe(no_mangle)]
 extern "C" fn glue_file_has_committed(file: &File) -> bool {

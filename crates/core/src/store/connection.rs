@@ -2,6 +2,7 @@
 //! replicate.
 
 mod deltas;
+mod fingerprint;
 mod pending;
 
 use std::cmp::{Ordering, Reverse};
@@ -66,6 +67,8 @@ pub struct Connection {
     /// The last of those transactions, for as long as the answers of an early transaction depend on it.
     base: Option<Arc<Transaction>>,
     has_write_lock: bool,
+    /// The checksum of `view`, once it has been computed under the present write lock.
+    locked_checksum: Option<u64>,
     /// Whether new read transactions see an empty database instead of the real content.
     is_hidden: bool,
     /// The WAL frames written since `view` was taken. If a query stays open while its connection commits, SQLite reads the
@@ -112,6 +115,7 @@ impl Connection {
             is_behind: false,
             base: None,
             has_write_lock: false,
+            locked_checksum: None,
             is_hidden: false,
             wal: Written::default(),
             committed_frames: 0,
@@ -256,7 +260,7 @@ impl Connection {
 
     pub fn lock(&mut self) -> std::result::Result<(), Busy> {
         self.database.inner.lock().lock(self.cached.0, self.is_behind)?;
-        self.has_write_lock = true;
+        (self.has_write_lock, self.locked_checksum) = (true, None);
         self.fences.begin_transaction();
         Ok(())
     }

@@ -127,6 +127,7 @@ fn answers(n: u64, text: &[u8], entries: usize) -> Vec<(u8, u8, Vec<u8>, String)
             said(Response::Result {
                 last_insert_id: n.cast_signed(),
                 rows_affected: !n,
+                fingerprint: None,
             }),
         ),
         (8, 0, word(n), said(Response::Empty)),

@@ -135,6 +135,19 @@ pub struct Writer {
     pub voters: u64,
 }
 
+/// Identifies the content on which an open transaction builds, including pending commits. [protocol 5.16]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Fingerprint {
+    /// The sum of the pages' hashes, which is equal on all members. 0 if the leader cannot tell.
+    pub checksum: u64,
+    /// No commit in that content has a higher log index.
+    pub index: u64,
+    /// The log index of the last applied commit, or 0 if that commit came with a snapshot.
+    pub changed: u64,
+    /// Whether the transaction has the write lock. Otherwise this describes the applied state, which may still change.
+    pub has_lock: bool,
+}
+
 /// A decoded response, which borrows from the message body.
 #[derive(Clone, Debug)]
 #[allow(dead_code, reason = "some fields of the protocol have no reader here")]
@@ -178,6 +191,7 @@ pub enum Response<'a> {
     Result {
         last_insert_id: i64,
         rows_affected: u64,
+        fingerprint: Option<Fingerprint>,
     },
     /// One batch of a query's rows.
     Rows(Rows<'a>),
@@ -358,6 +372,7 @@ fn fixed<'a>(code: u8, from: &mut Cursor<'a>) -> Result<Response<'a>, Malformed>
         kind::RESULT => Response::Result {
             last_insert_id: from.u64("last insert id")?.cast_signed(),
             rows_affected: from.u64("rows affected")?,
+            fingerprint: fingerprint(from).ok(),
         },
         kind::EMPTY => {
             from.u64("unused word")?;
@@ -389,6 +404,15 @@ fn fixed<'a>(code: u8, from: &mut Cursor<'a>) -> Result<Response<'a>, Malformed>
         kind::OUTCOME => Response::Outcome(outcome(from)?),
         kind::VERSION => Response::Version(update(from)?),
         _ => return from.malformed("response type"),
+    })
+}
+
+fn fingerprint(from: &mut Cursor<'_>) -> Result<Fingerprint, Malformed> {
+    Ok(Fingerprint {
+        checksum: from.u64("checksum")?,
+        index: from.u64("index")?,
+        changed: from.u64("last change")?,
+        has_lock: from.u64("write lock")? != 0,
     })
 }
 

@@ -184,6 +184,7 @@ fn responses_of_fixed_layout() {
     let result = Response::Result {
         last_insert_id: 1,
         rows_affected: 1,
+        fingerprint: None,
     };
     assert_eq!(reads(v::S04), says(&result));
     let stmt = |id, params, tail| Response::Stmt {

@@ -2,6 +2,10 @@
 
 use std::time::Duration;
 
+use super::Obstacle;
+use crate::variation::keeps;
+use crate::wire::Fingerprint;
+
 /// The amount by which each commit of a restore raises SQLite's schema version. Ordinary statements raise it by only 1.
 pub const RESTORE_STEP: u32 = 1000;
 
@@ -33,6 +37,30 @@ impl Origin {
         let knows_all = self.cluster == now.cluster && now.deletions_since <= self.applied;
         let allowed_changes = if knows_all { RESTORE_STEP - 1 } else { 0 };
         !is_other_cluster && !was_deleted && now.schema_version.wrapping_sub(self.schema_version) <= allowed_changes
+    }
+}
+
+/// Returns the fingerprint to keep after another answer inside a transaction. The first one under the write lock stays.
+pub fn kept_fingerprint(known: Option<Fingerprint>, reported: Option<Fingerprint>) -> Option<Fingerprint> {
+    known.filter(|it| it.has_lock).or(reported).or(known)
+}
+
+/// Checks that nobody has committed since a transaction got the write lock. Its program may rely on rows that it has read through
+/// another connection, which no replay compares.
+///
+/// `before` may be older than the lock, because only RESULT has a fingerprint. That can only prevent a replay.
+pub fn check_lock(before: Option<Fingerprint>, now: Option<Fingerprint>) -> Result<(), Obstacle> {
+    let (Some(before), Some(now)) = (before, now) else {
+        return Err(Obstacle::UnknownContent);
+    };
+    // The checksum alone would miss a change that a later commit has reverted.
+    let is_unchanged = before.checksum == now.checksum && now.changed <= before.index;
+    if before.checksum == 0 || !now.has_lock {
+        Err(Obstacle::UnknownContent)
+    } else if !is_unchanged && keeps("replay_into_held_lock") {
+        Err(Obstacle::OtherCommit)
+    } else {
+        Ok(())
     }
 }
 

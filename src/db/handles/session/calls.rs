@@ -29,7 +29,10 @@ impl SharedSession {
         sql: &str,
         body: impl FnOnce(&mut Session, Instant) -> Result<T>,
     ) -> Result<T> {
-        self.call_after(|session, deadline| session.keep_unread_rows(sql, deadline), body)
+        self.call_after(
+            |session, deadline| session.keep_unread_rows(sql, deadline),
+            |core, deadline| core.check_used(deadline).and_then(|()| body(core, deadline)),
+        )
     }
 
     /// Calls `make_free` while an unfinished result has the connection.
@@ -57,6 +60,7 @@ impl SharedSession {
         };
         let _caller = self.caller.lock();
         self.check_open()?;
+        self.prepare_for_spares(&mut core);
         self.wake.enter()?;
         // Only once, because PRAGMA busy_timeout may replace it.
         match self.busy_ms.swap(BUSY_IS_SET, Ordering::Relaxed) {
@@ -94,7 +98,8 @@ impl SharedSession {
                 return Err(Error::new(
                     Kind::Timeout,
                     format!(
-                        "other threads kept the session on {:?} busy until the deadline",
+                        "other threads kept the session on {:?} busy until the deadline. A transaction's callback must not wait for \
+                         another thread's call on its session: make that call in the callback",
                         self.database
                     ),
                 ));

@@ -54,6 +54,14 @@ impl SharedSession {
         })
     }
 
+    /// Makes statements fail with this text while the database is empty.
+    pub(crate) fn refuse_if_unused(&self, refusal: &str) -> Result<()> {
+        self.call(|core, _| {
+            core.refusal_if_unused = Some(refusal.to_owned());
+            Ok(())
+        })
+    }
+
     /// Sets the limit of a transaction's record in bytes. Zero switches replay off.
     pub(crate) fn set_replay(&self, limit: u64) -> Result<()> {
         self.call(|core, _| {

@@ -1,7 +1,9 @@
 //! Opens spare sessions, which answer reads while their session is busy.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+
+use parking_lot::MutexGuard;
 
 use super::{BUSY_IS_SET, SharedSession};
 use crate::db::session::Session;
@@ -38,12 +40,76 @@ impl SharedSession {
             && self.max_result() == spare.max_result()
     }
 
+    /// Gives one of this session's spares the last rowid, and the connections if both sessions are idle. Waits for no call.
+    pub(crate) fn equip(self: &Arc<Self>, spare: &Arc<Self>) {
+        spare.lender.get_or_init(|| Arc::downgrade(self));
+        let rowid = *self.rowid.lock();
+        *spare.rowid.lock() = rowid;
+        if let Some(mut core) = self.idle_core()
+            && self.hold.try_lock().is_some_and(|hold| hold.is_none())
+        {
+            self.take_back(&mut core, Some(spare));
+            *spare.rowid.lock() = core.rowid_for_spare();
+            if let Some(mut its_core) = spare.idle_core()
+                && self.matches(spare)
+                && core.lend(&mut its_core)
+            {
+                *self.borrower.lock() = Some(Arc::downgrade(spare));
+            }
+        }
+    }
+
+    /// Precedes each call. A spare that is in use keeps the connections, and this session then opens new ones.
+    #[inline]
+    pub(super) fn prepare_for_spares(&self, core: &mut Session) {
+        match self.lender.get() {
+            Some(_) => core.give_rowid(*self.rowid.lock()),
+            None => self.take_back(core, None),
+        }
+    }
+
+    /// Ends the loan of the connections, unless `keeper` has them.
+    #[inline]
+    fn take_back(&self, core: &mut Session, keeper: Option<&Arc<Self>>) {
+        let stays = |borrower: &Weak<Self>| keeper.is_some_and(|it| std::ptr::eq(Arc::as_ptr(it), borrower.as_ptr()));
+        let borrower = self.borrower.lock().take_if(|it| !stays(it));
+        if let Some(spare) = borrower.and_then(|it| it.upgrade())
+            && let Some(mut its_core) = spare.idle_core()
+            && self.template().describes(&its_core)
+        {
+            core.take_back(&mut its_core);
+        }
+    }
+
+    /// Lets the connections of a spare's session outlast the spare.
+    pub(super) fn give_back(&self) {
+        if let Some(lender) = self.lender.get().and_then(Weak::upgrade)
+            && let Some(mut core) = lender.idle_core()
+            && lender
+                .borrower
+                .lock()
+                .as_ref()
+                .is_some_and(|it| std::ptr::eq(it.as_ptr(), self))
+        {
+            lender.take_back(&mut core, None);
+        }
+    }
+
+    fn idle_core(&self) -> Option<MutexGuard<'_, Session>> {
+        self.core
+            .try_lock()
+            .filter(|_| !self.is_streaming() && !self.is_closed())
+    }
+
     fn template(&self) -> Arc<Template> {
         Arc::clone(&self.template.lock())
     }
 
     #[inline]
     pub(super) fn update_template(&self, core: &Session) {
+        if core.given_rowid.is_none() {
+            *self.rowid.lock() = core.rowid_for_spare();
+        }
         let mut template = self.template.lock();
         if !template.describes(core) {
             *template = Arc::new(Template::of(core));

@@ -10,7 +10,7 @@ use crate::db::session::settings::{Fence, Settings};
 use crate::db::session::state::ConnectionState;
 use crate::db::sql::Statement;
 use crate::error::{Error, Kind};
-use crate::wire::{Request, Value};
+use crate::wire::{Request, Response, Value};
 
 /// Makes the leader refuse last_insert_rowid() and changes(), even inside a view, because only the main connection has their
 /// values. Other leaders ignore it. See src/statements/authorizer.rs.
@@ -24,6 +24,8 @@ pub(super) struct Applied {
     busy_limit: Option<Duration>,
     /// Whether it has the PRAGMAs and the rowid of the session's state.
     has_state: bool,
+    /// The value of last_insert_rowid(), while a spare session has the connection.
+    rowid: i64,
 }
 
 impl Connection {
@@ -113,6 +115,34 @@ impl Connection {
         Ok(())
     }
 
+    /// Sets last_insert_rowid() for a spare. Returns false if the node cannot do that. No request sets it to 0.
+    pub(in crate::db::session) fn set_rowid(&mut self, rowid: i64, deadline: Instant) -> Attempt<bool> {
+        if rowid != self.live.applied.rowid && rowid != 0 && !self.has_request_ahead() {
+            let request = Request::Writer {
+                last_rowid: rowid.cast_unsigned(),
+            };
+            if self.saves_round_trips() {
+                self.defer(&request)?;
+            } else if self.keeps_receipts() {
+                self.send_writer(rowid, deadline)?;
+            } else if self.role != Role::Copy || !matches!(self.ask(&request, deadline)?, Response::Writer(_)) {
+                return Ok(false);
+            }
+            self.live.applied.rowid = rowid;
+        }
+        Ok(rowid == self.live.applied.rowid)
+    }
+
+    /// Records the rowid of the session that lends this connection, which the node has unless it awaits the session's state.
+    pub(in crate::db::session) fn note_rowid(&mut self, rowid: Option<i64>) {
+        let applied = &mut self.live.applied;
+        applied.rowid = rowid.filter(|_| applied.has_state).unwrap_or(0);
+    }
+
+    pub(in crate::db::session) fn has_rowid(&self, rowid: Option<i64>) -> bool {
+        rowid.is_none_or(|rowid| rowid == self.live.applied.rowid)
+    }
+
     /// Makes the next statement send the session's PRAGMAs again.
     pub(in crate::db::session) fn forget_pragmas(&mut self) {
         self.live.applied.has_state = false;
@@ -121,7 +151,7 @@ impl Connection {
     /// Lets the next request ask the node for a reset, or closes the connection if the node would refuse that.
     pub(in crate::db::session) fn reset(&mut self, has_settings: bool) {
         let (applied, conn) = (&mut self.live.applied, self.live.conn.as_mut());
-        (applied.busy_limit, applied.has_state) = (None, false);
+        (applied.busy_limit, applied.has_state, applied.rowid) = (None, false, 0);
         if has_settings
             || applied.fence.is_some()
             || conn.is_some_and(|conn| !conn.reset_before_next(applied.column_info))

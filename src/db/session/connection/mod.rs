@@ -27,7 +27,7 @@ use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::monitoring;
 use crate::statements::restriction::Restriction;
-use crate::wire::{Request, Response, Writer, host_mark};
+use crate::wire::{Fingerprint, Request, Response, Writer, host_mark};
 
 /// The OPEN flag for a connection that reads the node's local replica, even on a follower. [protocol 5]
 const OPEN_LOCAL: u64 = 1;
@@ -80,6 +80,8 @@ struct Live {
     /// The answers to the next calls of a chain, each with its `reported_rowid`.
     answers: VecDeque<(Attempt<Changes>, Option<i64>)>,
     pipelined: Option<pipelined::Open>,
+    /// What came with the last RESULT.
+    fingerprint: Option<Fingerprint>,
 }
 
 impl Connection {
@@ -251,6 +253,14 @@ impl Connection {
     /// Returns the id of the open connection, if its leader keeps receipts.
     pub(in crate::db) fn writer(&self) -> Option<Writer> {
         self.live.token.map(|(writer, _)| writer)
+    }
+
+    pub(super) fn fingerprint(&self) -> Option<Fingerprint> {
+        self.live.fingerprint
+    }
+
+    pub(super) fn note_fingerprint(&mut self, fingerprint: Option<Fingerprint>) {
+        self.live.fingerprint = fingerprint;
     }
 
     pub(super) fn term(&self) -> Option<u64> {

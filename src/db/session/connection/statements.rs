@@ -147,7 +147,10 @@ impl Connection {
         self.command(savepoint, &[], deadline)?;
         // SQLite takes the lock before it notices the open transaction, and keeps it. In the other order, RELEASE would not commit.
         match self.command("BEGIN IMMEDIATE", &[], deadline) {
-            Err(Failed::Refused(error)) if error.message() == INSIDE => Ok(()),
+            // A FAILURE has no fingerprint, so an empty statement follows.
+            Err(Failed::Refused(error)) if error.message() == INSIDE => self
+                .command("PRAGMA dqlitepy_nothing", &[], deadline)
+                .map_err(Failed::ending_connection),
             Err(refusal) if !refusal.ends_connection() => {
                 let ended = self.command("ROLLBACK", &[], deadline);
                 ended.map_err(Failed::ending_connection).and(Err(refusal))
@@ -181,7 +184,9 @@ impl Connection {
             Ok(Response::Result {
                 last_insert_id,
                 rows_affected,
+                fingerprint,
             }) => {
+                self.note_fingerprint(fingerprint);
                 self.reported_rowid = Some(last_insert_id);
                 Ok(numbers(statement, last_insert_id, rows_affected))
             }
@@ -261,7 +266,10 @@ impl Connection {
     ) -> Attempt<()> {
         let (db, sql, params) = (0, sql.as_bytes(), Params::new(values));
         match self.ask(&Request::ExecSql { db, sql, params }, deadline)? {
-            Response::Result { .. } => Ok(()),
+            Response::Result { fingerprint, .. } => {
+                self.note_fingerprint(fingerprint);
+                Ok(())
+            }
             Response::Failure { code, message } => Err(refused(&Statement::READ, code, message)),
             other => Err(unexpected(&Statement::READ, "EXEC_SQL", &other)),
         }

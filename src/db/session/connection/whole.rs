@@ -90,6 +90,7 @@ impl Answers {
                 Response::Result {
                     last_insert_id,
                     rows_affected,
+                    ..
                 },
             ) => self.add_changes(Some(numbers(statement, last_insert_id, rows_affected))),
             (Some((statement, _)), Response::Rows(rows)) => {

@@ -20,6 +20,7 @@ use crate::db::session::failure::Failed;
 use crate::db::session::foreign_keys::{ForeignKeyMode, ForeignKeys};
 use crate::db::session::state::ConnectionState;
 use crate::error::{Error, Result};
+use crate::wire::Fingerprint;
 
 const VARIABLE: &str = "DQLITEPY_REPLAY";
 /// A smaller number in the variable is more likely a mistake than a limit.
@@ -56,8 +57,8 @@ struct Recording {
     origin: Option<Origin>,
     state: ConnectionState,
     foreign_keys: ForeignKeys,
-    /// Whether it has taken the write lock after its BEGIN.
     has_lock: bool,
+    fingerprint: Option<Fingerprint>,
 }
 
 /// A recorded call, with the settings that a caller can change inside a transaction.

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use dqlitepy_session_rules::replay::{Digest, Record, is_busy};
+use dqlitepy_session_rules::replay::{Digest, Record, is_busy, kept_fingerprint};
 
 use super::{Method, Recorded, Recording};
 use crate::db::session::call::Call;
@@ -57,7 +57,9 @@ pub(in crate::db::session) fn after(
         .as_ref()
         .err()
         .is_none_or(|it| it.sqlite_code() & 0xff == CONSTRAINT);
-    open.has_lock |= writes && has_run && !call.only_compiles();
+    open.fingerprint = kept_fingerprint(open.fingerprint, session.leader.fingerprint());
+    // Only a RESULT tells of the lock, so it is assumed after rows and errors.
+    open.has_lock |= open.fingerprint.is_some_and(|it| it.has_lock) || (writes && has_run && !call.only_compiles());
     let (record, sql, seen) = (&mut open.record, statement.text, digest(call, done));
     let was_locked_out = done.as_ref().is_err_and(is_busy);
     match call {
@@ -112,6 +114,7 @@ fn begin(session: &mut Session) {
         state: session.state.clone(),
         foreign_keys: session.settings.foreign_keys,
         has_lock: false,
+        fingerprint: None,
     }));
 }
 

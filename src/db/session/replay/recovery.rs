@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 use std::{iter, mem};
 
-use dqlitepy_session_rules::replay::{Digest, Obstacle, Origin, Step, is_repeatable};
+use dqlitepy_session_rules::replay::{Digest, Obstacle, Origin, Step, check_lock, is_repeatable};
 
 use super::recording::digest;
 use super::{Method, Recorded, Recording, survey};
@@ -48,7 +48,7 @@ pub(in crate::db::session) fn replay(
         true => replay_transaction(session, &open, is_amid_rows, lost_leaders, deadline),
         false => replay_read(session, &open, lost_leaders, deadline),
     };
-    let is_mismatch = matches!(replayed, Err(Obstacle::Mismatch(_)));
+    let is_mismatch = matches!(replayed, Err(Obstacle::Mismatch(_) | Obstacle::OtherCommit));
     session.metrics().add(Count::ReplayMismatches, is_mismatch.into());
     session.metrics().add(Count::Replays, replayed.is_ok().into());
     match replayed {
@@ -97,11 +97,16 @@ fn replay_transaction(
     let survey = reconnect(&mut twin, lost_leaders, deadline).and_then(|()| {
         session.replay.check_premises()?;
         begin_again(&mut twin, open, has_lock, deadline)?;
+        let fingerprint = twin.leader.fingerprint();
         repeat_transaction(&mut twin, open, is_amid_rows, deadline)?;
         // Only now, because a restore may have had the lock before the replay. The twin would see its own changes of the schema.
         let mut outsider = session.sibling();
         outsider.settings.fence = None;
-        confirm(session, &mut outsider, None, &origin, deadline)
+        let survey = confirm(session, &mut outsider, None, &origin, deadline)?;
+        if has_lock {
+            check_lock(open.fingerprint, fingerprint)?;
+        }
+        Ok(survey)
     });
     if let Some(Cause::Leader { is_silence }) = twin.leader.transaction.cause_of_loss() {
         lost_leaders.note(is_silence, &twin.leader);
@@ -156,7 +161,9 @@ pub(in crate::db::session) fn resolve_conflict(session: &mut Session, busy_left:
         (session.leader, session.state) = (twin.leader, twin.state);
         Ok(())
     });
-    open.has_lock |= moved.is_ok();
+    if moved.is_ok() {
+        (open.has_lock, open.fingerprint) = (true, session.leader.fingerprint());
+    }
     session.replay.open = Some(open);
     let count = if moved.is_ok() {
         Count::ResolvedConflicts
