@@ -115,15 +115,15 @@ static void transactions_are_repeated_only_when_lost(void)
 	CHECK_OK(dqlitepy_shutdown());
 }
 
-static void only_paths_with_folders_conflict(void)
+static void a_folder_that_means_nothing_is_refused(void)
 {
 	const struct {
 		const char *path, *more;
 		int code;
 	} cases[] = {
-		{ "ada/app.db", "", DQLITEPY_OK },
+		{ "ada/app.db", "", DQLITEPY_INVALID },
 		{ "bob/app.db", "", DQLITEPY_INVALID },
-		{ "./app.db", "alias=off", DQLITEPY_INVALID },
+		{ "bob/app.db", "alias=off", DQLITEPY_INVALID },
 		{ "bob/app.db", "alias=on", DQLITEPY_OK },
 		{ "app.db", "replay_limit=5000", DQLITEPY_OK },
 	};
@@ -149,7 +149,7 @@ int main(int argc, char **argv)
 	static const struct test tests[] = {
 		{ "the_node_runs_until_the_shutdown", the_node_runs_until_the_shutdown, 0 },
 		{ "transactions_are_repeated_only_when_lost", transactions_are_repeated_only_when_lost, 0 },
-		{ "only_paths_with_folders_conflict", only_paths_with_folders_conflict, 0 },
+		{ "a_folder_that_means_nothing_is_refused", a_folder_that_means_nothing_is_refused, 0 },
 		{ NULL, NULL, 0 },
 	};
 	return check_main(argc, argv, tests);

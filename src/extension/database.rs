@@ -126,7 +126,8 @@ impl Database {
     /// Returns why the database must not be used if it is still empty.
     pub(super) fn doubt(&self) -> Option<String> {
         let is_reserved = || dqlitepy_common::reserved::refusal(self.name());
-        self.settings.doubt.clone().or_else(is_reserved)
+        let doubt = self.settings.local_file.as_ref().or(self.settings.doubt.as_ref());
+        doubt.cloned().or_else(is_reserved)
     }
 
     pub(super) fn handover(&self) -> Option<&Arc<Handover>> {

@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 
 use crate::error::{Error, Result};
 use crate::fork::{Inherited, PerProcess};
+use crate::settings::resolve;
 
 static USED: Inherited<BTreeMap<PathBuf, Directory>> = Inherited::new();
 static CHANGING: PerProcess<Mutex<()>> = PerProcess::new();
@@ -62,15 +63,4 @@ pub(super) fn check(dir: &Path) -> Result<()> {
         )));
     }
     Ok(())
-}
-
-/// Follows links and `..`, also in a path that does not exist.
-pub(super) fn resolve(path: &Path) -> PathBuf {
-    path.components().fold(PathBuf::new(), |mut resolved, part| {
-        match part {
-            Component::ParentDir => _ = resolved.pop(),
-            _ => resolved.push(part),
-        }
-        resolved.canonicalize().unwrap_or(resolved)
-    })
 }

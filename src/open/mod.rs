@@ -1,6 +1,5 @@
 //! Opens a session from a URI or a marker, with the recommended defaults (docs/using/open.md).
 
-mod aliases;
 mod directories;
 mod nodes;
 mod opener;
@@ -18,12 +17,12 @@ pub(crate) use nodes::{all_nodes, shut_down};
 use opener::WithoutSqlite;
 use uri::Uri;
 
-use crate::db::{Next, SharedSession, replay_of_environment};
+use crate::db::{Session, SharedSession, replay_of_environment};
 use crate::error::{Error, Result};
 use crate::limits::{self, Timeout};
 use crate::node::settings::unknown;
 use crate::node::switch_of_environment;
-use crate::settings::{Cluster, Role, Settings, doubt_about_dir, look_up, needs_node, was_marker};
+use crate::settings::{Cluster, Role, Settings, doubt_about_dir, look_up, needs_node};
 
 /// The keys of a session. docs/reference/settings.md is made from their comments.
 const SESSION_KEYS: [&str; 3] = [
@@ -42,14 +41,14 @@ pub(crate) fn open(text: &str) -> Result<SharedSession> {
     let replay_limit = replay_limit(&mut uri)?;
     let pipelines_commits = uri.take_switch("pipelined_commits")?;
     let (shared, alias) = (uri.take_switch("shared")?, uri.take_switch("alias")?);
+    // Python makes a bare name absolute and adds this key, which a marker would refuse.
+    uri.is_bare |= alias == Some(true);
     let settings = settings_of(&mut uri)?;
     let is_shared = is_shared(&settings.cluster, shared)?;
     let session = session_on(&settings.cluster, &settings.database, is_shared)?;
     check_reserved(&settings, is_shared)?;
-    // Markers have a check of their own, and with the key `database` the path names nothing.
-    let is_named_by_path = !was_marker(&uri.path) && !uri.has("database");
-    if let Some(path) = uri.typed.filter(|_| is_named_by_path && alias != Some(true)) {
-        aliases::record(path, &settings)?;
+    if let Some(refusal) = &settings.local_file {
+        session.refuse_if_unused(refusal)?;
     }
     session.set_replay(replay_limit)?;
     if let Some(is_on) = pipelines_commits {
@@ -102,7 +101,7 @@ fn settings_of(uri: &mut Uri) -> Result<Settings> {
         true => None,
         false => uri.take("extensions", |it| Ok(it.text.to_owned()))?,
     };
-    let Uri { path, keys, .. } = uri;
+    let Uri { path, is_bare, keys } = uri;
     // The extension's URIs work here too, but nothing would apply SQLite's other parameters, such as mode=ro.
     keys.retain(|(key, value)| key != "vfs" || value != "dqlitepy");
     if keys.iter().any(|(key, _)| key == "mode") {
@@ -130,7 +129,7 @@ fn settings_of(uri: &mut Uri) -> Result<Settings> {
             )));
         }
         None => {
-            let settings = Settings::of_uri(path, keys)?;
+            let settings = Settings::of_uri(path, *is_bare, keys, &WithoutSqlite(path))?;
             check_local_file(path, &settings)?;
             if let Some(doubt) = settings.cluster.dir().and_then(|dir| doubt_about_dir(dir, keys)) {
                 warnings::once(&doubt);
@@ -155,43 +154,30 @@ fn settings_of(uri: &mut Uri) -> Result<Settings> {
     Ok(settings)
 }
 
-/// Refuses only a new node. Later the file may be a backup, or the program may be about to load it.
+/// Refuses a new node, before that founds a cluster. Otherwise the file may be a backup, or the program may be about to load it.
 fn check_local_file(path: &Path, settings: &Settings) -> Result<()> {
-    if !path.metadata().is_ok_and(|it| it.is_file() && it.len() > 0) {
-        return Ok(());
-    }
-    let (path, database) = (path.display(), &settings.database);
-    if settings
-        .cluster
-        .dir()
-        .is_some_and(|it| !it.join("dqlite-lock").exists())
-    {
+    let has_file = path.metadata().is_ok_and(|it| it.is_file() && it.len() > 0);
+    let dir = settings.cluster.dir();
+    if has_file && dir.is_some_and(|it| !it.join("dqlite-lock").exists()) {
         return Err(Error::invalid(format!(
-            "{path} is a local file, whose data the new node would not have. What to do: replicate it with `dqlitepy convert`, \
-             or move it away"
+            "{} is a local file, whose data the new node would not have. What to do: replicate it with `dqlitepy convert`, or \
+             move it away",
+            path.display()
         )));
     }
-    warnings::once(&format!(
-        "{path} is a local file, which open does not read: the cluster's database {database} has its own content, and may be \
-         empty. What to do: replicate the file with `dqlitepy convert`, or move it away, after load_file if you need its data"
-    ));
     Ok(())
 }
 
 /// Refuses a reserved name unless its database exists. Only such a name makes `open` wait for the cluster.
 fn check_reserved(settings: &Settings, is_shared: bool) -> Result<()> {
-    const IS_USED: &str = "SELECT 1 FROM pragma_schema_version, pragma_user_version, pragma_application_id \
-                           WHERE schema_version OR user_version OR application_id";
     let Some(refusal) = reserved::refusal(&settings.database) else {
         return Ok(());
     };
-    let session = Arc::new(session_on(&settings.cluster, &settings.database, is_shared)?);
+    let session = session_on(&settings.cluster, &settings.database, is_shared)?;
     session.set_timeout(settings.timeout_ms)?;
-    let found = session.query(IS_USED).and_then(|rows| rows.step());
-    session.close();
-    match found? {
-        Next::Row => Ok(()),
-        _ => Err(Error::invalid(refusal)),
+    match session.call(Session::is_database_used)? {
+        true => Ok(()),
+        false => Err(Error::invalid(refusal)),
     }
 }
 
@@ -203,7 +189,6 @@ fn session_on(cluster: &Cluster, database: &str, is_shared: bool) -> Result<Shar
     }
     match cluster.role()? {
         Role::Host(node, dir) => {
-            aliases::forget_if_emptied(dir);
             let node = nodes::start(*node, cluster, is_shared)?;
             directories::remember(dir);
             node.unconnected_session(database)

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::{aliases, directories};
+use super::directories;
 use crate::error::Result;
 use crate::fork::PerProcess;
 use crate::node::Node;
@@ -73,7 +73,6 @@ pub(crate) fn all_nodes() -> Vec<Arc<Node>> {
 
 pub(crate) fn shut_down() -> Result<()> {
     directories::forget_all();
-    aliases::forget_addresses();
     stop(|_| true)
 }
 

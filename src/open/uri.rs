@@ -10,8 +10,8 @@ use crate::node::settings::Value;
 pub(super) struct Uri {
     /// Is absolute, with symbolic links resolved as SQLite does for the extension.
     pub(super) path: PathBuf,
-    /// Is absolute too, but keeps its symbolic links. None for a bare name, which has no folder.
-    pub(super) typed: Option<PathBuf>,
+    /// Whether the path was written without a folder.
+    pub(super) is_bare: bool,
     pub(super) keys: Vec<(String, String)>,
 }
 
@@ -40,13 +40,12 @@ impl Uri {
     }
 
     fn new(path: &str, keys: Vec<(String, String)>) -> Result<Self> {
-        let has_folder = path.contains('/');
+        let is_bare = !path.contains('/');
         let path =
             std::path::absolute(path).map_err(|error| Error::invalid(format!("the database's name: {error}")))?;
-        let typed = has_folder.then(|| path.clone());
         let in_folder = || Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?));
         let path = path.canonicalize().ok().or_else(in_folder).unwrap_or(path);
-        Ok(Self { path, typed, keys })
+        Ok(Self { path, is_bare, keys })
     }
 
     pub(super) fn has(&self, wanted: &str) -> bool {

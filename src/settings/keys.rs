@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 use dqlitepy_common::marker::{self, Content};
 use dqlitepy_common::setting::switch;
 
+use super::lookup::Opener;
+use super::path::{check_folder, doubt_about_file};
 use crate::client::ClusterId;
 use crate::db::{self, ReadMode};
 use crate::error::{Error, Result};
@@ -20,7 +22,7 @@ use crate::{engine, tls};
 const OTHER_KEYS: [&str; 7] = [
     // the database's name in the cluster; Python's `open` takes it only in a URI. Default: the last part of the path
     "database",
-    // whether another path names the same database on purpose. Default: `no`
+    // whether paths in other folders, or other markers, may name the same database. Default: `no`
     "alias",
     // the address in `cluster` of a node that another program runs on this host. Default: none
     "local_node",
@@ -103,6 +105,8 @@ pub(crate) struct Settings {
     /// A warning if the database's name looks like a mistake. If this is set and the database is empty, reading the database
     /// fails with the warning as the error message.
     pub(crate) doubt: Option<String>,
+    /// The error for an empty database, if a SQLite file lies at its path.
+    pub(crate) local_file: Option<String>,
     /// The fences that must hold for each commit, as text.
     pub(crate) fences: String,
     /// Whether `require_tls` is `no`, rather than missing.
@@ -110,7 +114,8 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    pub(crate) fn of_uri(path: &Path, pairs: &[(String, String)]) -> Result<Self> {
+    /// `path` is absolute. `is_bare` tells whether the caller has written it without a folder.
+    pub(crate) fn of_uri(path: &Path, is_bare: bool, pairs: &[(String, String)], opener: &dyn Opener) -> Result<Self> {
         let mut ours = pairs.to_vec();
         ours.retain(|(key, _)| !SQLITE_KEYS.contains(&key.as_str()) && !key.starts_with('_'));
         let mut settings = Self::new(path, &ours).map_err(|error| error.at("the URI"))?;
@@ -118,6 +123,14 @@ impl Settings {
             && let Some(doubt) = doubt_about_dir(dir, pairs).filter(|_| !has_node(dir))
         {
             return Err(Error::invalid(doubt));
+        }
+        let get = |wanted: &str| pairs.iter().find(|(key, _)| key == wanted).map(|it| it.1.as_str());
+        if !is_bare && get("database").is_none() && get("alias").and_then(switch) != Some(true) {
+            check_folder(path, settings.cluster.dir(), &settings.database)?;
+        }
+        // Under `dqlitepy run`, the file at the path stands for the replicated database.
+        if get("_dqlitepy_placeholder").is_none() {
+            settings.local_file = doubt_about_file(path, opener);
         }
         // With these modes SQLite creates no file. A marker or a data directory stands for that file, but mere addresses do not.
         if settings.cluster.node.is_none()
@@ -143,6 +156,7 @@ impl Settings {
             timeout_ms: 0,
             busy_timeout_ms: None,
             doubt: None,
+            local_file: None,
             fences: checked_fences(fences)?,
             waives_tls: false,
         })
@@ -239,6 +253,7 @@ impl Settings {
                 .unwrap_or(Ok(ReadMode::Linearizable))?,
             timeout_ms: timeout_ms.unwrap_or(Ok(0))?,
             doubt: None,
+            local_file: None,
             fences: checked_fences(get("fence").unwrap_or_default())?,
             waives_tls: access == Access::Waived,
         })

@@ -33,7 +33,7 @@ def test_options_alone_name_a_database(node, tmp_path):
     with opened(settings) as connection:
         run(connection, "CREATE TABLE t AS SELECT 5")
         assert run(connection, "PRAGMA busy_timeout") + run(connection, "PRAGMA cache_size") == [(7000,), (9,)]
-    with opened(database(folder / "options & more", cluster=[node["address"]])) as connection:
+    with opened(database(folder / "options & more", cluster=[node["address"]], alias="yes")) as connection:
         assert run(connection, "SELECT * FROM t") == [(5,)]
     assert not list(folder.iterdir())
 
@@ -85,7 +85,7 @@ def test_host_is_refused(path):
 
 
 def test_an_io_error_names_its_cause(tmp_path):
-    settings = database(tmp_path / "app.db", cluster=support.free_address(), timeout_ms=200)
+    settings = database("app.db", cluster=support.free_address(), timeout_ms=200)
     with opened(settings) as connection, pytest.raises(OperationalError, match=r"disk I/O error: database app.db: \w"):
         run(connection, "CREATE TABLE t(a)")
 

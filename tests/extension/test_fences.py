@@ -32,7 +32,7 @@ def databases(tmp_path):
     address = support.free_address()
 
     def opened(name, more=""):
-        return connect(f"file:{tmp_path}/{name}?vfs=dqlitepy&cluster={address}{more}", uri=True, timeout=60)
+        return connect(f"file:{tmp_path}/{name}?vfs=dqlitepy&alias=yes&cluster={address}{more}", uri=True, timeout=60)
 
     with Host(marker(tmp_path / "own.db", address=address, dir="node", storage="file")) as member:
         member.sql("CREATE TABLE t(a)")

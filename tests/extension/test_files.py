@@ -199,7 +199,7 @@ def test_mode_rw_creates_no_database_on_a_node_elsewhere(db, node, tmp_path):
         with closing(connect(uri, uri=True)) as other:
             other.execute("CREATE TABLE new(a)")
 
-    name, cluster = f"file:{tmp_path}/{tmp_path.name}", f"cluster={node['address']}"
+    name, cluster = f"file:{tmp_path}/{tmp_path.name}", f"alias=yes&cluster={node['address']}"
     with pytest.raises(sqlite3.OperationalError, match="unable to open"):
         create(f"{name}-typo?{cluster}&mode=rw")
     with libdqlitepy.Client([node["address"]]) as client:
@@ -207,7 +207,7 @@ def test_mode_rw_creates_no_database_on_a_node_elsewhere(db, node, tmp_path):
         assert tmp_path.name in written and f"{tmp_path.name}-typo" not in written
     create(f"{name}?{cluster}&mode=rw")
     create(f"{name}-typo?{cluster}&mode=rwc")
-    create(f"{name}-own?address={node['address']}&dir={node['dir']}&mode=rw")
+    create(f"{name}-own?alias=yes&address={node['address']}&dir={node['dir']}&mode=rw")
     create(f"file:{marker(tmp_path / 'marked.db', cluster=node['address'])}?mode=rw")
 
 
@@ -216,7 +216,7 @@ def test_mode_ro_refuses_a_missing_database_as_for_a_file(db, node, tmp_path):
         with closing(connect(uri, uri=True)) as other:
             return one(other, "SELECT count(*) FROM sqlite_schema")
 
-    name = f"file:{tmp_path}/{tmp_path.name}-typo?mode=ro"
+    name = f"file:{tmp_path}/{tmp_path.name}-typo?mode=ro&alias=yes"
     for uri in (name, f"{name}&cluster={node['address']}"):
         with pytest.raises(sqlite3.OperationalError, match="unable to open"):
             tables(uri)
@@ -230,7 +230,7 @@ def test_a_uri_names_the_same_database(db, node, tmp_path):
         f"vfs=dqlitepy&address={node['address']}&dir={node['dir']}",
         f"cluster={node['address']}&read_mode=leader&mode=ro",
     ):
-        other = connect(f"file:{tmp_path}/{tmp_path.name}?{settings}", uri=True)
+        other = connect(f"file:{tmp_path}/{tmp_path.name}?alias=yes&{settings}", uri=True)
         assert one(other, "SELECT count(*) FROM t") == 2
     with pytest.raises(sqlite3.OperationalError, match="readonly"):
         fill(other, 1)

@@ -241,7 +241,7 @@ def test_odd_texts_are_cut_and_cleaned(place):
 
 def test_the_extension_is_listed_and_ended(place, tmp_path):
     db.register_vfs()
-    uri = f"file:{tmp_path}/app.db?vfs=dqlitepy&cluster={place.node.address}"
+    uri = f"file:{tmp_path}/app.db?vfs=dqlitepy&alias=yes&cluster={place.node.address}"
     holder, other = (
         place.stack.enter_context(closing(sqlite3.connect(uri, timeout=0, uri=True, isolation_level=None))) for _ in "ab"
     )

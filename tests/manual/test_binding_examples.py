@@ -199,7 +199,7 @@ def test_a_failed_start_says_why_and_the_next_one_ends_cleanly(example, command_
 def test_a_failed_transaction_says_why_and_leaves_nothing(example, command_of, start, address, tmp_path):
     owner = start(*command_of(example), uri(tmp_path, address))
     assert ask(owner, "a") == "ok"
-    with closing(libdqlitepy.open(tmp_path / "notes.db", cluster=[address])) as db, db.transaction() as tx:
+    with closing(libdqlitepy.open("notes.db", cluster=[address])) as db, db.transaction() as tx:
         tx.execute("CREATE UNIQUE INDEX größe ON note (lower(text))")
         tx.execute("INSERT INTO note VALUES ('')")
     assert re.fullmatch("failed: code 1019: .*UNIQUE.*größe.*", ask(owner, "b a c"))

@@ -260,39 +260,35 @@ def test_variables_of_the_program_cause_a_warning_and_nothing_else(process):
 
 def test_two_folders_do_not_share_a_database(process, keys):
     worker = process()
-    os.mkdir("ada")
-    os.symlink("ada", "current")
-    worker(f"run({CREATE}, 'current/app.db'); import asyncio, sqlalchemy, libdqlitepy.aio")
+    worker(f"run({CREATE}); import asyncio, sqlite3, sqlalchemy, libdqlitepy.aio; db.register_vfs()")
     worker("async def opened(path): return await db.aio.open(path, **keys)")
     for second in (
         "run('DELETE FROM t', 'bob/app.db')",
-        "run('DELETE FROM t', './app.db', dir='data')",
+        "run('DELETE FROM t', 'bob/app.db', dir='../data')",
         "run('DELETE FROM t', 'file:bob%2Fapp.db', dir=None, address=None, cluster=keys['address'])",
         "asyncio.run(opened('bob/app.db'))",
         f"sqlalchemy.create_engine('libdqlitepy:///bob/app.db?dir={keys['dir']}&address={keys['address']}')",
     ):
-        refused(worker, second, "same database as .*current/app.db.*alias=yes")
-    refused(child := worker.fork(), f"run({READ}, 'bob/app.db')", "alias=yes")
-    child.kill()
-    for same in ("'ada/app.db'", "'bob/../ada/app.db'", "'bob/app.db', alias=True", "'file:bob/b.db?database=app.db'"):
+        refused(worker, second, "bob/app.db would be the same database.*alias=yes")
+    for same in ("'./app.db'", "'bob/../app.db'", "'bob/app.db', alias=True", "'file:bob/b.db?database=app.db'"):
         assert worker(f"run({READ}, {same})") == [[7]]
-    worker(f"run({CREATE}, 'bob/other.db'); run({CREATE}, 'bob/app.db', dir='own', address='127.0.0.1:0')")
-    os.remove("current")
-    os.symlink("bob", "current")
-    assert worker(f"run({READ}, 'current/app.db')") == [[7]]
-    refused(worker, f"db.shutdown(); run({READ}, 'eve/app.db')", "alias=yes")
-    worker(f"import shutil; db.shutdown(); shutil.rmtree('data'); run({CREATE}, 'eve/app.db')")
-    refused(worker, f"run({READ}, 'ada/app.db')", "same database as .*eve/app.db")
+    worker(f"run({CREATE}, 'bob/app.db', dir='own', address='127.0.0.1:0')")
+    worker(
+        f"def extension(path, more=''): return sqlite3.connect(f'file:{{path}}?cluster={keys['address']}{{more}}', uri=True)"
+    )
+    assert "alias=yes" in worker("extension('bob/app.db').execute('PRAGMA dqlitepy_error').fetchone()[0]")
+    for same in ("'app.db'", "'bob/app.db', '&alias=yes'"):
+        assert worker(f"extension({same}).execute('SELECT * FROM t').fetchall()") == [[7]]
 
 
 def test_bare_names_never_conflict(process):
     worker = process()
     worker(f"run({CREATE}); os.mkdir('other'); os.chdir('other')")
-    for same in ("'app.db'", "'ada/app.db'", "'file:app.db'", "'app.db', alias=False"):
+    for same in ("'app.db'", "'file:app.db'", "'app.db', alias=False"):
         assert worker(f"run({READ}, {same})") == [[7]]
 
 
-def test_a_local_file_causes_one_warning_and_can_be_loaded(process, keys):
+def test_an_empty_database_beside_a_local_file_is_refused_until_it_is_loaded(process, keys):
     with closing(sqlite3.connect("users.db")) as local:
         local.execute("CREATE TABLE t AS SELECT 7")
     shutil.copy("users.db", "last.db")
@@ -300,9 +296,15 @@ def test_a_local_file_causes_one_warning_and_can_be_loaded(process, keys):
     worker(f"run({CREATE}); db.open('users.db', **keys).load_file('users.db')")
     for it in (worker, client):
         assert it(f"run({READ}, 'users.db')") == [[7]]
-        it("db.open('last.db', **keys)")
-        logged(it, "last.db is a local file")
-        assert len(logged(it, "users.db is a local file")) == 1
+        for sql in ("SELECT 1", "CREATE TABLE t(a)"):
+            refused(it, f"run({sql!r}, 'last.db')", "last.db is a local file.*dqlitepy convert")
+    client(
+        f"import sqlite3; db.register_vfs(); extension = sqlite3.connect('file:last.db?cluster={keys['address']}', uri=True)"
+    )
+    refused(client, "extension.execute('CREATE TABLE t(a)')", "unable to open")
+    assert "dqlitepy convert" in client("extension.execute('PRAGMA dqlitepy_error').fetchone()[0]")
+    worker("db.open('last.db', **keys).restore('last.db')")
+    assert client("extension.execute('SELECT * FROM t').fetchall()") == [[7]]
 
 
 def test_a_tilde_is_refused_unless_its_folder_has_a_node(process, keys, tmp_path, monkeypatch):

@@ -11,6 +11,7 @@ mod opening;
 mod session;
 mod state;
 
+use std::cell::Cell;
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::path::Path;
 use std::ptr;
@@ -153,6 +154,11 @@ unsafe fn register(api: Api) -> Result<()> {
     }
 }
 
+thread_local! {
+    /// Whether the name of the database that SQLite is opening has no folder. xOpen gets only the result of xFullPathname.
+    static HAS_BARE_NAME: Cell<bool> = const { Cell::new(false) };
+}
+
 /// Returns the connection settings for the database at `path` if it is replicated, or None for an ordinary SQLite file.
 fn settings_of(opening: &Opening, path: &Path) -> Option<Result<Settings>> {
     let Opening { api, name, .. } = *opening;
@@ -164,13 +170,15 @@ fn settings_of(opening: &Opening, path: &Path) -> Option<Result<Settings>> {
         keys.map(|key| (owned(key), owned(value(key)))).collect()
     };
     let value = |wanted: &str| pairs.iter().find(|(key, _)| key == wanted).map(|it| it.1.as_bytes());
+    let is_bare = HAS_BARE_NAME.take();
+    let of_uri = || Settings::of_uri(path, is_bare, &pairs, opening);
     // A URI that forgets the VFS must not silently open a local file.
     if value("address").or(value("cluster")).is_some() {
-        return Some(Settings::of_uri(path, &pairs));
+        return Some(of_uri());
     }
     // A local file would ignore a fence. `of_uri` reports that the cluster is missing.
     let needs_cluster = value("vfs") == Some(NAME.to_bytes()) || value("fence").is_some();
-    look_up(path, &pairs, opening).or_else(|| needs_cluster.then(|| Settings::of_uri(path, &pairs)))
+    look_up(path, &pairs, opening).or_else(|| needs_cluster.then(of_uri))
 }
 
 /// Rejects the URI options `nolock` and `immutable`, which disable SQLite's locking.
@@ -294,6 +302,8 @@ unsafe extern "C" fn access(vfs: *mut RawVfs, name: *const c_char, flags: c_int,
 }
 
 unsafe extern "C" fn full_path(vfs: *mut RawVfs, name: *const c_char, room: c_int, path: *mut c_char) -> c_int {
+    // SAFETY: SQLite passes a string.
+    HAS_BARE_NAME.set(unsafe { text(name) }.is_some_and(|it| !it.to_bytes().contains(&b'/')));
     // SAFETY: SQLite's arguments are passed on unchanged.
     unsafe { ((*former(vfs)).full_path)(former(vfs), name, room, path) }
 }

@@ -101,6 +101,9 @@ def _uri(settings: Mapping[str, Any], fences: list[str]) -> str:
         )
     # mode=rw never creates a local file.
     query = {"vfs": "dqlitepy", **options} if options else {"mode": "rw"}
+    # The library refuses a folder that means nothing, and cannot see that NAME had none.
+    if options and "/" not in os.fspath(settings["NAME"]):
+        query["alias"] = "yes"
     if fences:
         query["fence"] = ",".join(filter(None, [query.get("fence"), *fences]))
     return f"file://{quote(os.fsencode(path))}?{urlencode(query, quote_via=quote)}"

@@ -42,11 +42,11 @@ fn a_connection_monitors_its_host() -> TestResult {
 }
 
 #[test]
-fn keys_reach_the_node_and_a_second_path_is_refused() -> TestResult {
+fn keys_reach_the_node_and_a_folder_is_refused() -> TestResult {
     let _alone = OPENED_NODES.lock();
     let directory = tempfile::tempdir()?;
     let keys = format!("dir={}&address=127.0.0.1:0&node_id=77", directory.path().display());
-    dqlitepy::open(&format!("file:ada/app.db?{keys}"))?.execute_batch("CREATE TABLE t AS SELECT 7 AS a")?;
+    dqlitepy::open(&format!("file:app.db?{keys}"))?.execute_batch("CREATE TABLE t AS SELECT 7 AS a")?;
     let second = format!("file:bob/app.db?{keys}");
     assert!(dqlitepy::open(&second).is_err_and(|error| error.to_string().contains("alias=yes")));
     assert_eq!(content(&dqlitepy::open(&format!("{second}&alias=on"))?)?, "7");

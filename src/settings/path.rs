@@ -1,0 +1,44 @@
+//! Checks the path of a URI with keys. Only its last part names the database, and no file there holds the data.
+
+use std::path::{Component, Path, PathBuf};
+
+use super::lookup::Opener;
+use crate::error::{Error, Result};
+
+const SQLITE_HEADER: &[u8] = b"SQLite format 3\0";
+
+/// Refuses a folder that does not contain the node's `dir`, because `ada/app.db` and `bob/app.db` would be one database.
+pub(super) fn check_folder(path: &Path, dir: Option<&Path>, database: &str) -> Result<()> {
+    let folder = resolve(path.parent().unwrap_or(path));
+    if dir.is_some_and(|dir| resolve(dir).starts_with(&folder)) {
+        return Ok(());
+    }
+    Err(Error::invalid(format!(
+        "{} would be the same database as {database} in any other folder, because only the last part of a path names it. What \
+         to do: give the name without a folder, or set alias=yes to keep the path. For separate data, choose another file name",
+        path.display()
+    )))
+}
+
+/// Returns the error for an empty database if a SQLite file lies at its path.
+pub(super) fn doubt_about_file(path: &Path, opener: &dyn Opener) -> Option<String> {
+    let has_content = path.metadata().is_ok_and(|it| it.is_file() && it.len() > 0);
+    (has_content && opener.read_start(SQLITE_HEADER.len())? == SQLITE_HEADER).then(|| {
+        format!(
+            "{} is a local file, whose data the cluster's empty database lacks. What to do: replicate it with `dqlitepy \
+             convert`, or move it away to begin empty",
+            path.display()
+        )
+    })
+}
+
+/// Follows links and `..`, also in a path that does not exist.
+pub(crate) fn resolve(path: &Path) -> PathBuf {
+    path.components().fold(PathBuf::new(), |mut resolved, part| {
+        match part {
+            Component::ParentDir => _ = resolved.pop(),
+            _ => resolved.push(part),
+        }
+        resolved.canonicalize().unwrap_or(resolved)
+    })
+}
