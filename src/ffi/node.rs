@@ -364,6 +364,8 @@ pub unsafe extern "C" fn dqlitepy_node_exec(
 
 /// Executes one SQL statement and returns its rows as a JSON array of objects, with keys in the order of the columns.
 ///
+/// Of several columns named `id`, the last has the key `id`, and the earlier ones `id:1`, `id:2` and so on (since 0.10.0).
+///
 /// Integers are exact. A real is written as the shortest text that parses back to the same number. Infinity is written as 9e999.
 /// BOOLEAN columns give true or false; DATE, DATETIME and TIMESTAMP columns give RFC 3339. Texts and blobs are strings, in which
 /// bytes that are not UTF-8 are escaped as \udc80 to \udcff. Few parsers besides Python's read those; the others need

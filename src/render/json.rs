@@ -4,6 +4,8 @@
 //! which Python's surrogateescape turns back into that byte. Other parsers reject or change such an escape, and some round
 //! large integers, so there is also an *exact* form without either.
 
+use std::collections::{HashMap, HashSet};
+
 use super::number::{integer, real, whole};
 use super::text::{Text, copy};
 use super::time::{Stamp, from_unix};
@@ -54,8 +56,7 @@ impl JsonArray {
         }
         // Every part repeats the names, which do not change within one result.
         if self.keys.len() != rows.columns() {
-            let keys: Option<_> = rows.names().enumerate().map(|(i, name)| key(name, i == 0)).collect();
-            let Some(keys) = keys else {
+            let Some(keys) = keys(rows) else {
                 self.out.cut();
                 return Ok(());
             };
@@ -141,16 +142,48 @@ pub(crate) fn members<'a>(list: impl IntoIterator<Item = (u64, &'a str, u64)>) -
     out.into_vec()
 }
 
+/// Returns the `key` of each column, or None if memory runs out.
+///
+/// A parser keeps one value for each name. So the last column of a name keeps it, and the earlier ones become `id:1`, `id:2` and
+/// so on, without the numbers that other columns have.
+fn keys(rows: &Rows<'_>) -> Option<Vec<Vec<u8>>> {
+    let mut last_and_number: HashMap<&[u8], (usize, u64)> = HashMap::new();
+    last_and_number.try_reserve(rows.columns()).ok()?;
+    last_and_number.extend(rows.names().enumerate().map(|(at, name)| (name, (at, 0))));
+    let mut taken: HashSet<(&[u8], &[u8])> = HashSet::new();
+    if last_and_number.len() < rows.columns() {
+        taken.try_reserve(rows.columns()).ok()?;
+        for name in rows.names() {
+            let colon = name.iter().rposition(|&byte| byte == b':');
+            taken.extend(colon.map(|at| name.split_at(at)));
+        }
+    }
+    let mut keys = Vec::new();
+    keys.try_reserve(rows.columns()).ok()?;
+    for (at, name) in rows.names().enumerate() {
+        let (last, number) = last_and_number.get_mut(name)?;
+        let mut suffix = String::new();
+        while at < *last && (suffix.is_empty() || taken.contains(&(name, suffix.as_bytes()))) {
+            *number += 1;
+            suffix = format!(":{number}");
+        }
+        keys.push(key(name, &suffix, at == 0)?);
+    }
+    Some(keys)
+}
+
 /// Returns the JSON that precedes a column's value, such as `,"name":`, or None if memory runs out. Allocation is fallible
 /// because a column name may be as long as the SQL statement.
-fn key(name: &[u8], first: bool) -> Option<Vec<u8>> {
+fn key(name: &[u8], suffix: &str, first: bool) -> Option<Vec<u8>> {
     let mut key = Text::default();
     if !key.can_take(name.len().saturating_mul(2)) {
         return None;
     }
     key.put(if first { b",{" } else { b"," });
-    string(&mut key, name);
-    key.push(b':');
+    key.push(b'"');
+    escaped(&mut key, name);
+    key.put(suffix.as_bytes());
+    key.put(b"\":");
     (!key.is_cut()).then(|| key.into_vec())
 }
 

@@ -185,7 +185,8 @@ print([row["d"] for row in node.query("SELECT d FROM t")])
 
 def test_keys(node):
     assert list(node.query('SELECT 1 AS z, 2 AS "A b", 3 AS "ü""\\", 4 AS ""')[0]) == ["z", "A b", 'ü"\\', ""]
-    assert node.query("SELECT 1 AS a, 2 AS b, 3 AS a") == [{"a": 3, "b": 2}]  # the last of the same name wins
+    assert node.query("SELECT 1 AS a, 2 AS b, 3 AS a") == [{"a:1": 1, "b": 2, "a": 3}]
+    assert node.query("SELECT 1 a, 2 a, 3 [a:1], 4 [a:1], 5 a") == [{"a:2": 1, "a:3": 2, "a:1:1": 3, "a:1": 4, "a": 5}]
     assert raw_json(node, "SELECT 1 AS a, 2 AS a").count(b'"a"') == 2
 
 

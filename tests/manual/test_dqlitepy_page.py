@@ -206,7 +206,6 @@ def test_what_raises_in_its_dialect_works_in_ours(node, kind, value):
 
 def test_what_else_changes_with_the_driver(theirs, ours):
     for sql, before, after in [
-        ("SELECT 1 a, 2 a", [(2,)], [(1, 2)]),
         ("/**/ SELECT 1", [], [(1,)]),
         ("SELECT char(0)", [("\0",)], [(b"\0",)]),
     ]:

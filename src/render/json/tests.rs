@@ -114,8 +114,8 @@ fn parts_make_one_array_with_keys_in_order() {
         body(&names, &[&[Integer(3), Null, Null]], true),
     ];
     let expected = concat!(
-        r#"[{"z":1,"a":null,"z":"x"},{"z":2,"a":null,"z":""},"#,
-        r#"{"z":3,"a":null,"z":null}]"#
+        r#"[{"z:1":1,"a":null,"z":"x"},{"z:1":2,"a":null,"z":""},"#,
+        r#"{"z:1":3,"a":null,"z":null}]"#
     );
     assert_eq!(render(&parts), expected);
 
