@@ -1,7 +1,12 @@
-"""Confirms docs/using/dqlitepy.md with unmodified dqlitepy. test_deleted_directories.py covers the nodes that it never stops."""
+"""Confirms docs/using/dqlitepy.md with dqlitepy on a bare library.
+
+tests/library/test_corrections.py covers the wheel's corrections, and test_deleted_directories.py the nodes that never stop.
+"""
 
 import logging
-from datetime import datetime
+import re
+from datetime import date, datetime, time, timedelta, timezone
+from decimal import Decimal
 from uuid import UUID
 
 import dqlitepy.dbapi
@@ -222,16 +227,55 @@ def test_what_else_changes_with_the_driver(theirs, ours):
     assert ours.execute(*query).fetchall() == theirs.execute(*query).fetchall()
 
 
-def test_times_of_its_dialect_are_found_after_the_conversion(node, theirs):
+PAGE = (support.ROOT / "docs/using/dqlitepy.md").read_text()
+ZONE = timezone(timedelta(hours=2))
+MOMENTS = [datetime(2024, 1, 2, 3, 4, 5), datetime(2024, 1, 2, 3, 4, 5, 600), datetime(999, 1, 1)]
+TIMES = [moment.time() for moment in MOMENTS]
+VALUES = {
+    (sa.Integer, sa.SmallInteger, sa.BigInteger, sa.INTEGER, sa.SMALLINT, sa.BIGINT): [0, -7],
+    (sa.Float, sa.Double, sa.FLOAT, sa.REAL, sa.DOUBLE, sa.DOUBLE_PRECISION): [0.1, -2.0, 1e300],
+    (sa.Numeric, sa.NUMERIC, sa.DECIMAL): [Decimal("1.10"), Decimal(-3)],
+    (sa.String, sa.Text, sa.Unicode, sa.UnicodeText, sa.CHAR, sa.NCHAR, sa.VARCHAR, sa.NVARCHAR, sa.TEXT, sa.CLOB): ["", "é'"],
+    (sa.Boolean, sa.BOOLEAN): [True, False],
+    (sa.Enum("a", "b"),): ["a", "b"],
+    (sa.Uuid, sa.UUID): [UUID(int=0xABC << 100)],
+    (dqlitepy.sqlalchemy.JSON,): [{"a": [1, None]}],
+    (sa.Date, sa.DATE): [date(2024, 1, 2), date(999, 1, 1)],
+    (sa.DateTime, sa.DATETIME, sa.TIMESTAMP): MOMENTS,
+    (sa.Time, sa.TIME): TIMES,
+    (sa.Interval,): [timedelta(0), timedelta(-1, 5), timedelta(3, 4, 5)],
+    (sa.DateTime(timezone=True),): [*(moment.replace(tzinfo=ZONE) for moment in MOMENTS), MOMENTS[0]],
+    (sa.Time(timezone=True),): [*(each.replace(tzinfo=ZONE) for each in TIMES), time(1)],
+}
+# dqlitepy's dialect cannot store these, so there is nothing to move.
+UNSTORABLE = {sa.LargeBinary, sa.BLOB, sa.BINARY, sa.VARBINARY, sa.PickleType, sa.JSON, sa.ARRAY, sa.TupleType}
+
+
+def test_the_recipe_finds_and_keeps_values_of_all_types(node):
     def run(dialect, statement):
         with sa.create_engine(f"{dialect}:///test.db", poolclass=sa.NullPool).begin() as connection:
             result = connection.execute(statement)
-            return result.returns_rows and result.all()
+            return result.returns_rows and result.scalars().all()
 
+    def table(kind):
+        return sa.Table("t", sa.MetaData(), sa.Column("a", kind))
+
+    kinds = {sa.types.to_instance(kind): values for group, values in VALUES.items() for kind in group}
+    exported = {it for it in vars(sa).values() if isinstance(it, type) and issubclass(it, sa.types.TypeEngine)}
+    assert exported - set(map(type, kinds)) - {sa.TypeDecorator, getattr(sa, "NumericCommon", None)} == UNSTORABLE
+    conversion, sample = re.search(r"run `(UPDATE .*?)`", PAGE)[1], {}
+    exec(re.search(r"from sqlalchemy import String.*?(?=```)", PAGE, re.DOTALL)[0], sample)
     register_dqlite_node(node)
-    table, time = sa.table("t", sa.column("a", sa.DateTime)), datetime(2024, 1, 2, 3, 4, 5)
-    run("dqlite", table.insert().values(a=time))
-    query = table.select().where(table.c.a == time)
-    assert run("libdqlitepy", query) == []
-    node.exec("UPDATE t SET a = a || '.000000' WHERE length(a) = 19")
-    assert run("libdqlitepy", query) == [(time,)]
+    for kind, values in kinds.items():
+        node.exec("DROP TABLE IF EXISTS t")
+        run("dqlite", sa.schema.CreateTable(table(kind)))
+        for value in [*values, None]:
+            run("dqlite", table(kind).insert().values(a=value))
+        has_zone = getattr(kind, "timezone", False)
+        if not has_zone and isinstance(kind, sa.DateTime | sa.Time | sa.Interval):
+            node.exec(conversion)
+        moved = table(sample["Zoned"](type(values[0])) if has_zone else kind)
+        for value in values:
+            run("libdqlitepy", moved.insert().values(a=value))
+            found = run("libdqlitepy", moved.select().where(moved.c.a == value))
+            assert found == [value] * 2 and (not has_zone or str(found[0]) == str(value)), kind

@@ -9,6 +9,7 @@
     settling.py      the conditions of `Cluster.settle`, which tests call before each fault
     program.py       the command-line program, and members that it runs
     nodes.py         nodes in the test's own process
+    corrections.py   dqlitepy with the wheel's corrections
     sql_threads.py   on which threads those nodes run statements
     interpreters.py  Python code in another process; sharing.py has processes that take commands and fork
     crate.py         programs that use the Rust crate

@@ -27,6 +27,8 @@ ALWAYS_IN_CI = (
     "tests/lease_jobs/test_jobs.py::test_each_way_freezes_once",
     "tests/library/test_attempts.py",
     "tests/library/test_conflicts.py",
+    "tests/library/test_corrected_parameters.py",
+    "tests/library/test_corrected_transactions.py",
     "tests/library/test_damaged_member.py::test_any_damage",
     "tests/library/test_frozen_writers.py::test_a_thawed_transaction_fails_only_if_a_result_differs[0]",
     "tests/library/test_joined_requests.py::test_random_transactions[",

@@ -7,11 +7,11 @@ import shutil
 import subprocess
 import sys
 import sysconfig
-from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
 from support import LIBRARY, ROOT, free_address
+from support.corrections import copy_dqlitepy
 from support.tools import RECIPES
 
 PYINSTALLER = RECIPES / "pyinstaller"
@@ -24,10 +24,11 @@ with libdqlitepy.Node(sys.argv[1], "data"), engine.connect() as connection:
     print(connection.exec_driver_sql("SELECT 6 * 7").scalar())
 """
 DQLITEPY = """
-import sys, dqlitepy
+import sys, dqlitepy.sqlalchemy, sqlalchemy
 with dqlitepy.Node(sys.argv[1], "data") as node:
-    node.open_db("a.db")
-    print(node.query("SELECT 6 * 7 AS n")[0]["n"])
+    dqlitepy.sqlalchemy.register_dqlite_node(node)
+    with sqlalchemy.create_engine("dqlite://", isolation_level="AUTOCOMMIT").connect() as connection:
+        print(connection.exec_driver_sql("SELECT 37-?", (-5,)).scalar())  # needs the corrections
 """
 
 
@@ -63,7 +64,8 @@ def test_the_dialect_with_a_library_of_the_system(site, tmp_path):
 
 def test_dqlitepy_with_the_files_of_the_wheel(site, tmp_path):
     library = shutil.copy(LIBRARY, site / "libdqlitepy/libdqlitepy.so.0")
-    shutil.copytree(Path(find_spec("dqlitepy").origin).parent, site / "dqlitepy", ignore=shutil.ignore_patterns("_lib"))
+    copy_dqlitepy(site / "dqlitepy")
+    shutil.copytree(ROOT / "bindings/python/libdqlitepy_corrections", site / "libdqlitepy_corrections")
     stub = site / "dqlitepy/_lib" / {"x86_64": "linux-amd64", "aarch64": "linux-arm64"}[platform.machine()] / "libdqlitepy.so"
     stub.parent.mkdir(parents=True)
     options = "-Wl,--no-as-needed,--enable-new-dtags,-rpath,$ORIGIN/../../../libdqlitepy"

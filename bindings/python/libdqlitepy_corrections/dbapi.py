@@ -1,0 +1,171 @@
+"""Corrects the parameters, transactions and results of dqlitepy.dbapi."""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+from libdqlitepy_corrections import node as node_corrections
+from libdqlitepy_corrections.node import NodeTransaction, Rows
+from libdqlitepy_corrections.session import Session
+from libdqlitepy_corrections.sql import Sql, parse
+
+UNDONE = "an earlier error has ended the transaction: call rollback(), and repeat it"
+
+
+class Connection:
+    """Overrides methods of dqlitepy's class."""
+
+    _dbapi: Any
+    _check_closed: Any
+
+    def __init__(self, node: Any, database: str) -> None:
+        self.node, self.database, self._closed = node, database, False
+        self._lock = threading.RLock()
+        self._has_failed = False
+        """Whether an error has ended the transaction, so that commit() must not report a success."""
+        self._is_failure_known = False
+        """Whether commit() has reported that. The next statement then starts afresh."""
+        try:
+            state = node._corrections
+            # The Node's own calls follow the latest connection, except out of a transaction.
+            if state.database == database or state.database not in state.transactions:
+                node.open_db(database)
+        except Exception as error:
+            raise self._dbapi.OperationalError(f"Failed to open database: {error}") from error
+        self._session, self._of_node = Session(node, database), NodeTransaction(node, database)
+
+    def begin(self) -> None:
+        """Begins a transaction of this connection."""
+        self._check_closed()
+        self._run(parse("BEGIN"), "BEGIN")
+
+    def commit(self) -> None:
+        """Commits the transaction, if there is one. Raises OperationalError if that fails, and leaves no transaction open."""
+        self._check_closed()
+        with self._lock:
+            if self._has_failed:
+                self._is_failure_known = True
+                raise self._dbapi.OperationalError(f"Failed to commit transaction: {UNDONE}")
+            if not self._target().is_inside():
+                return
+            try:
+                self._run(parse("COMMIT"), "COMMIT")
+            except Exception as error:
+                # Later statements would join the open transaction, and be lost with it.
+                with contextlib.suppress(self._dbapi.Error):
+                    self._roll_back()
+                self._has_failed = self._is_failure_known = True
+                raise self._dbapi.OperationalError(f"Failed to commit transaction: {error}") from error
+
+    def rollback(self) -> None:
+        """Rolls back the transaction. Raises OperationalError if none was begun, because nothing is undone then."""
+        self._check_closed()
+        with self._lock:
+            if not self._has_failed and not self._target().is_inside():
+                raise self._dbapi.OperationalError("Failed to rollback transaction: no transaction is active")
+            self._roll_back()
+
+    def close(self) -> None:
+        """Rolls back this connection's own transaction, and closes the connection."""
+        with self._lock:
+            self._closed = True
+            self._session.close()
+
+    def __exit__(self, kind: object, *_: object) -> None:
+        try:
+            if kind is None:
+                self.commit()
+            else:
+                self._roll_back()
+        finally:
+            self.close()
+
+    def _target(self) -> Session | NodeTransaction:
+        return self._of_node if self._of_node.is_inside() and not self._session.is_inside() else self._session
+
+    def _roll_back(self) -> None:
+        with self._lock:
+            self._has_failed = False
+            target = self._target()
+            try:
+                if target is self._session and self._session.has_ended():
+                    self._session.close()
+                elif target.is_inside():
+                    self._run(parse("ROLLBACK"), "ROLLBACK")
+            except Exception as error:
+                if target is self._session:
+                    self._session.close()
+                raise self._dbapi.OperationalError(f"Failed to rollback transaction: {error}") from error
+
+    def _run(self, sql: Sql, text: str) -> tuple[list[str] | None, Rows, int, int]:
+        """Returns the names of the columns (None if it is no query), the rows, the last rowid and the number of rows."""
+        with self._lock:
+            target = self._target()
+            was_inside = target.is_inside()
+            names: list[str] | None = None
+            rows: Rows = []
+            try:
+                if sql.is_query:
+                    names, rows = target.query(text)
+                    has_inserted = rows and sql.verbs[0] in ("INSERT", "REPLACE")
+                    rowid, count = target.query("SELECT last_insert_rowid()")[1][0][0] if has_inserted else 0, len(rows)
+                else:
+                    rowid, count = target.exec(text)
+            except BaseException:
+                if was_inside and not target.is_inside():
+                    self._has_failed, self._is_failure_known, self._session.has_changes = True, False, False
+                raise
+            finally:
+                if target is self._session and not {"PRAGMA", "CREATE", "DROP", "ATTACH", "DETACH"}.isdisjoint(sql.verbs):
+                    self._session.save_settings()
+            self._session.has_changes = (self._session.has_changes or sql.changes) and self._session.is_inside()
+            if self._is_failure_known or sql.verbs[:1] == ["BEGIN"]:
+                self._has_failed = self._is_failure_known = False
+            return names, rows, rowid, count
+
+
+class Cursor:
+    """Overrides methods of dqlitepy's class."""
+
+    _dbapi: Any
+    _check_closed: Any
+    _bind_parameters: Any
+    connection: Connection
+    _description: tuple[tuple[Any, ...], ...] | None
+    _lastrowid: int | None
+    _rows: Iterator[tuple[Any, ...]] = iter(())
+
+    def execute(self, operation: str, parameters: Sequence[Any] | None = None) -> Cursor:
+        """Runs SQL in which each `?` stands for one parameter. Raises ProgrammingError if it fails."""
+        self._check_closed()
+        self.connection._check_closed()
+        self._rows, self._description, self._rowcount, self._lastrowid = iter(()), None, -1, None
+        if parameters and isinstance(parameters, Mapping):
+            raise self._dbapi.ProgrammingError("the parameters must be a sequence, not a mapping")
+        try:
+            sql = parse(operation)
+            # dqlitepy still writes each literal, so that values are stored as before.
+            text = sql.paste([self._bind_parameters("?", [value]) for value in parameters or ()])
+            names, rows, rowid, self._rowcount = self.connection._run(sql, text)
+        except Exception as error:
+            raise self._dbapi.ProgrammingError(f"Failed to execute SQL: {error}") from error
+        self._rows, self._lastrowid = iter(rows), rowid or None
+        if names is not None:
+            self._description = tuple((name, *[None] * 6) for name in names)
+        return self
+
+    def fetchone(self) -> tuple[Any, ...] | None:
+        """Returns the next row, or None after the last one."""
+        self._check_closed()
+        return next(self._rows, None)
+
+
+def correct(dbapi: Any) -> None:
+    node_corrections.correct(dbapi.Node)
+    for ours in (Connection, Cursor):
+        theirs = getattr(dbapi, ours.__name__)
+        attributes = {"_dbapi": dbapi, "__module__": dbapi.__name__, "__doc__": theirs.__doc__}
+        setattr(dbapi, ours.__name__, type(ours.__name__, (ours, theirs), attributes))

@@ -1,0 +1,114 @@
+"""Gives dqlitepy's dialect for SQLAlchemy transactions. The first change begins one, as in the dialect for sqlite3."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import sys
+import weakref
+from typing import Any
+
+from sqlalchemy import event
+from sqlalchemy.exc import InvalidRequestError
+
+from libdqlitepy_corrections.dbapi import UNDONE
+from libdqlitepy_corrections.sql import parse
+
+_AUTOCOMMIT, _SERIALIZABLE = "AUTOCOMMIT", "SERIALIZABLE"
+
+
+class Dialect:
+    """Overrides methods of dqlitepy's class. It notes `_isolation_level` and `_changed_by` on the DB-API connections."""
+
+    @classmethod
+    def engine_created(cls, engine: Any) -> None:
+        event.listen(engine, "engine_connect", _watch)
+
+    def do_execute(self, cursor: Any, statement: str, parameters: Any, context: Any = None) -> None:
+        self._begin(cursor, statement, context)
+        cursor.execute(statement, parameters)
+
+    def do_execute_no_params(self, cursor: Any, statement: str, context: Any = None) -> None:
+        self.do_execute(cursor, statement, None, context)
+
+    def do_executemany(self, cursor: Any, statement: str, parameters: Any, context: Any = None) -> None:
+        self._begin(cursor, statement, context)
+        cursor.executemany(statement, parameters)
+
+    def do_commit(self, dbapi_connection: Any) -> None:
+        connection = _unwrapped(dbapi_connection)
+        # Only the program ends its node.begin().
+        if connection._session.is_inside() or connection._has_failed:
+            try:
+                connection.commit()
+            finally:
+                connection._has_failed = False  # SQLAlchemy insists on its own rollback, and sends none
+
+    def do_rollback(self, dbapi_connection: Any) -> None:
+        connection = _unwrapped(dbapi_connection)
+        changed_by = vars(connection).pop("_changed_by", None)
+        if changed_by and changed_by() is None:  # the pool takes back a collected Connection or Session
+            connection._session.report_changes()
+        connection._has_failed = False
+        if connection._session.is_inside():
+            connection.rollback()
+
+    def get_isolation_level_values(self, dbapi_connection: Any) -> list[str]:
+        return [_SERIALIZABLE, _AUTOCOMMIT]
+
+    def get_isolation_level(self, dbapi_connection: Any) -> str:
+        return _SERIALIZABLE
+
+    def set_isolation_level(self, dbapi_connection: Any, level: str) -> None:
+        _unwrapped(dbapi_connection)._isolation_level = level
+
+    def detect_autocommit_setting(self, dbapi_conn: Any) -> bool:
+        return bool(vars(_unwrapped(dbapi_conn)).get("_isolation_level") == _AUTOCOMMIT)
+
+    def is_disconnect(self, e: Exception, connection: Any, cursor: Any) -> bool:
+        """Has the pool replace a connection that a restart of the node has made useless."""
+        return connection is not None and bool(_unwrapped(connection)._session.is_beyond_repair())
+
+    def _begin(self, cursor: Any, statement: str, context: Any) -> None:
+        connection = cursor.connection
+        with contextlib.suppress(ValueError):  # the cursor reports it
+            sql = parse(statement)
+            if not (sql.changes and not sql.controls_transaction) and sql.verbs != ["SAVEPOINT"]:
+                return
+            if context is not None:
+                connection._changed_by = weakref.ref(context.root_connection)
+            if connection._target().is_inside() or self.detect_autocommit_setting(connection):
+                return
+            if connection._has_failed:
+                # The second half of a transaction must not begin a new one.
+                raise connection._dbapi.OperationalError(UNDONE)
+            cursor.execute("BEGIN IMMEDIATE")
+
+
+def correct(module: Any) -> None:
+    theirs = module.DQLiteDialect
+    attributes = {"__module__": module.__name__, "__doc__": theirs.__doc__, "supports_statement_cache": True}
+    module.DQLiteDialect = type(theirs.__name__, (Dialect, theirs), attributes)
+
+
+def _unwrapped(connection: Any) -> Any:
+    return getattr(connection, "dbapi_connection", connection)
+
+
+def _watch(core: Any) -> None:
+    """Makes a forgotten commit() loud, because uncorrected dqlitepy needs none. SQLAlchemy has no event for close."""
+    # The program may be handling an older exception, which does not explain a missing commit.
+    core.close = functools.partial(_close, weakref.ref(core), sys.exc_info()[1])
+
+
+def _close(reference: Any, older: BaseException | None) -> None:
+    if (core := reference()) is None:
+        return
+    # A Session has rolled back by now.
+    has_changes = core.in_transaction() and not core.invalidated and _unwrapped(core.connection)._session.has_changes
+    type(core).close(core)
+    if has_changes and sys.exc_info()[1] in (None, older):
+        raise InvalidRequestError(
+            "this Connection was closed with uncommitted changes, which are now rolled back. Call commit() or use "
+            'engine.begin(), or pass isolation_level="AUTOCOMMIT" to create_engine to commit each statement'
+        )

@@ -1,0 +1,119 @@
+"""Splits SQL as SQLite does, to find its placeholders and what it does, and pastes parameters into it."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from functools import lru_cache
+from itertools import pairwise
+
+_LETTER = r"(?:[\w$]|[^\x00-\x7f])"
+_TOKEN = re.compile(
+    r"(?P<gap>[\s\ufeff]+|--[^\n]*|/\*.*?(?:\*/|\Z))"
+    r"""|'[^']*'?|"[^"]*"?|`[^`]*`?|\[[^]]*]?"""
+    rf"|\?\d*|[:@#]?{_LETTER}+|.",
+    re.DOTALL | re.ASCII,
+)
+# A literal could form one token with these characters, such as the comment in `a--5` or the blob in `x'41'`.
+_STICKY = re.compile(rf"{_LETTER}|[-+.'?:@#]", re.ASCII)
+_PLAIN = re.compile(r"NULL|-?\d+(?:\.\d*)?(?:e[-+]?\d+)?|X'[0-9a-f]*'", re.ASCII | re.IGNORECASE)
+_TRIGGER = re.compile(r"(?:EXPLAIN (?:QUERY PLAN )?)?CREATE (?:TEMP |TEMPORARY )?TRIGGER ")
+_CHANGES = frozenset(("INSERT", "REPLACE", "UPDATE", "DELETE"))
+_READS = frozenset(("SELECT", "VALUES"))
+_CONTROLS = frozenset(("BEGIN", "COMMIT", "END", "ROLLBACK", "SAVEPOINT", "RELEASE"))
+_LONGEST_CACHED = 10_000
+
+
+class Sql:
+    """A text with any number of statements."""
+
+    def __init__(self, text: str) -> None:
+        if "\0" in text:
+            raise ValueError("the SQL contains a NUL character")
+        tokens = [token for token in _TOKEN.finditer(text) if not token["gap"]]
+        marks = [token.start() for token in tokens if token[0] == "?"]
+        self._pieces = [text[start + 1 : end] for start, end in pairwise([-1, *marks, len(text)])]
+        statements = list(_statements([token[0].upper() for token in tokens]))
+        self._needs_values = [word for words in statements for word in _placeholders(words)]
+        self.verbs = [_verb(words) for words in statements]
+        """The word that says what each statement does. It is "TO" for ROLLBACK TO, which ends no transaction."""
+        self.changes = not _CHANGES.isdisjoint(self.verbs)
+        self.controls_transaction = not _CONTROLS.isdisjoint(self.verbs)
+        self.only_reads = len(statements) == 1 and self.verbs[0] in _READS
+        self.is_query = bool(statements) and (
+            # The library refuses a script that begins like this, and so no rows are discarded silently.
+            statements[0][0] in ("SELECT", "PRAGMA")
+            or (len(statements) == 1 and (self.only_reads or self.verbs == ["EXPLAIN"]))
+            or (len(statements) == 1 and self.changes and "RETURNING" in statements[0])
+        )
+
+    def paste(self, literals: Sequence[str]) -> str:
+        """Returns the text with one literal in the place of each `?`. Raises ValueError unless they match."""
+        if other := next((word for word in self._needs_values if word != "?"), None):
+            raise ValueError(f"the placeholder {other:.40} is not supported: use ? and a sequence of parameters")
+        if not literals and not self._needs_values:
+            return "?".join(self._pieces)
+        if len(literals) != len(self._pieces) - 1:
+            raise ValueError(f"Parameter count mismatch: expected {len(self._pieces) - 1}, got {len(literals)}")
+        parts = [self._pieces[0]]
+        for literal, (before, after) in zip(literals, pairwise(self._pieces), strict=True):
+            # Blanks are rare, because the text of an expression is the name of its column.
+            parts += [_gap(before[-1:] or "?"), _one_value(literal), _gap(after[:1]), after]
+        return "".join(parts)
+
+
+_cached = lru_cache(200)(Sql)
+
+
+def parse(text: str) -> Sql:
+    """Raises ValueError for a text that the library would cut."""
+    return _cached(text) if len(text) <= _LONGEST_CACHED else Sql(text)
+
+
+def _gap(neighbour: str) -> str:
+    return " " if _STICKY.match(neighbour) else ""
+
+
+def _one_value(literal: str) -> str:
+    """Checks a literal of dqlitepy, which trusts the methods of a value's class."""
+    inside = str.__getitem__(literal, slice(1, -1))
+    if len(literal) > 1 and literal[0] == literal[-1] == "'" and "'" not in inside.replace("''", ""):
+        if "\0" in inside:
+            # A NUL would end the SQL. Unlike a CAST, a concatenation has no affinity.
+            content = inside.replace("''", "'").encode().hex()
+            return f"(''||X'{content}')"
+    elif not _PLAIN.fullmatch(literal):
+        raise ValueError(f"the parameter {literal:.40} is no SQL value: pass text, bytes, a finite number or None")
+    return literal
+
+
+def _statements(words: list[str]) -> Iterator[list[str]]:
+    statement: list[str] = []
+    for word in words:
+        if word != ";" or (_TRIGGER.match(" ".join(statement[:7])) and statement[-2:] != [";", "END"]):
+            statement.append(word)
+        elif statement:
+            yield statement
+            statement = []
+    if statement:
+        yield statement
+
+
+def _placeholders(words: list[str]) -> list[str]:
+    """Returns those that SQLite would take for NULL. A plan and the arguments of a virtual table need no values."""
+    if words[0] == "EXPLAIN" or words[:2] == ["CREATE", "VIRTUAL"]:
+        return []
+    return [word for word in words if word[0] in "?$" or (word[0] in ":@#" and len(word) > 1)]
+
+
+def _verb(words: list[str]) -> str:
+    if words[0] == "ROLLBACK" and "TO" in words:
+        return "TO"
+    if words[0] == "WITH":
+        depth = 0
+        for word, following in pairwise([*words, ""]):
+            depth += (word == "(") - (word == ")")
+            # The verb follows the last table's parenthesis. Elsewhere REPLACE may be a table's name.
+            if depth == 0 and word == ")" and following in _READS | _CHANGES:
+                return following
+    return words[0]

@@ -1,0 +1,275 @@
+"""The wheel's corrections of dqlitepy. test_corrected_parameters.py and test_corrected_transactions.py have the random tests."""
+
+import gc
+import os
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+
+import libdqlitepy
+import pytest
+import sqlalchemy as sa
+import support
+from sqlalchemy import orm
+from support.corrections import copy_dqlitepy, corrected
+
+INSERT = sa.text("INSERT INTO t VALUES (1)")
+
+
+@pytest.fixture
+def dbapi():
+    return corrected().dbapi
+
+
+def started(address, folder, **options):
+    node = corrected().Node(address, folder, **options)
+    node.start()
+    node.open_db("test.db")
+    node.exec("CREATE TABLE t (a UNIQUE)")
+    corrected().sqlalchemy.register_dqlite_node(node)
+    return node
+
+
+@pytest.fixture
+def node(address, tmp_path):
+    node = started(address, tmp_path / "node")
+    yield node
+    support.end(node)
+
+
+@pytest.fixture
+def connection(dbapi, node):
+    return dbapi.connect(node, "test.db")
+
+
+@pytest.fixture
+def engine(node):
+    engine = sa.create_engine("corrected:///test.db")
+    yield engine
+    engine.dispose()
+
+
+def stored(node):
+    return [row["a"] for row in node.query("SELECT a FROM t ORDER BY a")]
+
+
+def rows(connection, sql):
+    return connection.cursor().execute(sql).fetchall()
+
+
+def elsewhere(function, *arguments):
+    with ThreadPoolExecutor(1) as pool:
+        return pool.submit(function, *arguments).result()
+
+
+@pytest.mark.parametrize("joins", [False, True])
+def test_results_are_complete(node, connection, joins):
+    if joins:
+        node.begin()
+    for sql in ("WITH replace AS (SELECT 1) SELECT * FROM replace", "VALUES (1)", "-- a\nSELECT 1;", "\ufeffSELECT 1"):
+        assert rows(connection, sql) == [(1,)]
+    assert rows(connection, "SELECT 1 a, 2 a") == [(1, 2)]
+    assert rows(connection, "EXPLAIN QUERY PLAN SELECT * FROM t WHERE a = ?")
+    cursor = connection.cursor().execute("INSERT INTO t VALUES (7), (8) RETURNING a")
+    assert (cursor.fetchall(), cursor.rowcount, cursor.lastrowid) == ([(7,), (8,)], 2, 2)
+    assert [column[0] for column in cursor.execute("SELECT a, 1 AS b FROM t WHERE 0").description] == ["a", "b"]
+    assert cursor.execute("CREATE TRIGGER r AFTER DELETE ON t BEGIN SELECT 1; END; DELETE FROM t").description is None
+    assert cursor.rowcount == 2
+
+
+def test_a_connection_keeps_its_database(dbapi, node, connection):
+    rows(dbapi.connect(node, "b.db"), "CREATE TABLE b (a)")
+    assert rows(connection, "SELECT * FROM t") == node.query("SELECT * FROM b") == []
+
+
+def test_readers_pass_a_transaction_and_a_call_that_waits_for_it(dbapi, node, connection):
+    connection.begin()
+    rows(connection, "INSERT INTO t VALUES (1)")
+    with pytest.raises(corrected().NodeError, match="that connection's commit"):
+        node.commit()
+    writer = threading.Thread(target=node.exec, args=["INSERT INTO t VALUES (2)"])
+    writer.start()
+    support.wait_until(lambda: not node._lock.acquire(blocking=False) or node._lock.release())
+    with corrected().Client([node.address]) as client:
+        client.leader()  # a round trip, during which the writer reaches the library
+    assert rows(dbapi.connect(node, "test.db"), "SELECT * FROM t") == stored(node) == []
+    connection.rollback()
+    writer.join()
+    assert stored(node) == [2]
+
+
+@pytest.mark.parametrize("begin", ["BEGIN", "/* a */ begin immediate", "SAVEPOINT s", "DELETE FROM t; BEGIN"])
+def test_only_its_own_thread_joins_a_transaction_of_the_node(dbapi, node, connection, engine, begin):
+    node.exec(begin)
+    rows(connection, "INSERT INTO t VALUES (2)")
+    dbapi.connect(node, "b.db")
+    with engine.connect() as core:
+        core.execute(INSERT)
+    assert stored(node) == [1, 2]
+    assert elsewhere(rows, connection, "SELECT * FROM t") == []
+    elsewhere(connection.commit)
+    node.open_db("b.db")
+    with pytest.raises(dbapi.ProgrammingError, match="still open"):
+        rows(connection, "DELETE FROM t")
+    node.open_db("test.db")
+    with pytest.raises(corrected().NodeError):
+        node.exec("INSERT OR ROLLBACK INTO t VALUES (1)")
+    with engine.connect() as core:
+        core.execute(INSERT)
+        core.rollback()
+    assert stored(node) == []
+
+
+def test_a_lost_transaction_of_the_node_still_refuses_its_second_half(dbapi, node, connection):
+    node.begin()
+    rows(connection, "INSERT INTO t VALUES (1)")
+    with libdqlitepy.Client([node.address]) as client:
+        for session in client.sessions().sessions:
+            client.end_session(session.id)
+    for sql in ("INSERT INTO t VALUES (2); COMMIT", "INSERT INTO t VALUES (3)", "SELECT 1; COMMIT", "INSERT INTO t VALUES (4)"):
+        with pytest.raises(dbapi.ProgrammingError):
+            rows(connection, sql)
+    node.rollback()
+    assert stored(node) == []
+
+
+def test_a_failed_commit_ends_the_transaction(dbapi, node, connection):
+    node.exec("CREATE TABLE c (a REFERENCES t (a) DEFERRABLE INITIALLY DEFERRED)")
+    rows(connection, "BEGIN; INSERT INTO t VALUES (1); INSERT INTO c VALUES (2)")
+    for message in ("FOREIGN KEY", "earlier error"):
+        with pytest.raises(dbapi.OperationalError, match=message):
+            connection.commit()
+    rows(connection, "INSERT INTO t VALUES (3)")
+    assert stored(node) == [3]
+    connection.commit()
+    with pytest.raises(dbapi.OperationalError, match="no transaction"):
+        connection.rollback()
+    with pytest.raises(KeyError), connection:
+        raise KeyError
+
+
+def test_a_restart_keeps_settings_and_ends_transactions(dbapi, node, connection, engine):
+    readonly, temporary, joining = (dbapi.connect(node, name) for name in ("test.db", "test.db", "b.db"))
+    rows(readonly, "PRAGMA query_only = ON")
+    rows(temporary, "CREATE TEMP TABLE t (a)")
+    with engine.begin() as core:
+        core.exec_driver_sql("CREATE TEMP TABLE t (a)")
+    rows(connection, "BEGIN; INSERT INTO t VALUES (5)")
+    node.open_db("b.db")
+    node.begin()
+    node.stop()
+    node.start()
+    for each, message in [(readonly, "readonly"), (temporary, "connect again"), (connection, "stopped"), (joining, "open_db")]:
+        with pytest.raises(dbapi.ProgrammingError, match=message):
+            rows(each, "INSERT INTO t VALUES (6)")
+    with pytest.raises(dbapi.OperationalError):
+        connection.commit()
+    connection.rollback()
+    node.open_db("b.db")
+    rows(joining, "BEGIN; ROLLBACK")
+    with pytest.raises(sa.exc.ProgrammingError, match="connect again"), engine.begin() as core:
+        core.execute(INSERT)
+    with engine.begin() as core:
+        core.execute(INSERT)
+    assert rows(connection, "SELECT * FROM t") == [(1,)]
+
+
+def test_connections_have_the_busy_timeout_of_the_node(dbapi, address, tmp_path):
+    node = started(address, tmp_path, busy_timeout_ms=20)
+    first, second = dbapi.connect(node, "test.db"), dbapi.connect(node, "test.db")
+    rows(first, "BEGIN IMMEDIATE")
+    with ThreadPoolExecutor(1) as pool, pytest.raises(dbapi.ProgrammingError, match="locked"):
+        pool.submit(rows, second, "INSERT INTO t VALUES (1)").result(timeout=8)  # the default is 10 s
+    support.end(node)
+
+
+@pytest.mark.parametrize("options", [{}, {"logging_token": "derived"}])
+def test_closing_with_changes_raises(node, engine, options):
+    engine = engine.execution_options(**options) if options else engine
+    forgotten = r"commit\(\).*AUTOCOMMIT"
+    with pytest.raises(sa.exc.InvalidRequestError, match=forgotten), engine.connect() as core:
+        core.execute(INSERT)
+    with pytest.raises(sa.exc.InvalidRequestError, match=forgotten), ExitStack() as stack:
+        stack.callback((core := engine.connect()).close)
+        core.execute(INSERT)
+    try:
+        raise KeyError
+    except KeyError:
+        with pytest.raises(sa.exc.InvalidRequestError, match=forgotten), engine.connect() as core:
+            core.execute(INSERT)
+    with pytest.raises(KeyError), engine.connect() as core:
+        core.execute(INSERT)
+        raise KeyError
+    with orm.Session(engine) as session:
+        session.execute(INSERT)
+    assert stored(node) == []
+
+
+def test_autocommit(node, engine):
+    with sa.create_engine(engine.url, isolation_level="AUTOCOMMIT").connect() as core:
+        core.execute(INSERT)
+    with engine.execution_options(isolation_level="AUTOCOMMIT").connect() as core:
+        core.exec_driver_sql("INSERT INTO t VALUES (2)")
+    with engine.connect() as core:
+        core.exec_driver_sql("DELETE FROM t")
+        core.rollback()
+    assert stored(node) == [1, 2]
+
+
+def test_savepoints_lie_inside_the_transaction(node, engine):
+    with engine.connect() as core:
+        with core.begin_nested():
+            core.execute(INSERT)
+        with pytest.raises(sa.exc.ProgrammingError, match="UNIQUE"), core.begin_nested():
+            core.exec_driver_sql("INSERT INTO t VALUES (?)", [(2,), (1,)])
+        assert stored(node) == []
+        core.commit()
+    assert stored(node) == [1]
+
+
+def test_the_orm_reads_an_empty_table(engine):
+    class Item(orm.declarative_base()):
+        __tablename__ = "item"
+        id = sa.Column(sa.Integer, primary_key=True)
+
+    Item.metadata.create_all(engine)
+    with orm.Session(engine) as session:
+        assert session.get(Item, 1) is None
+        assert session.scalars(sa.select(Item)).all() == []
+
+
+def test_collected_changes_are_reported(dbapi, node, engine, capsys):
+    for change in (
+        lambda: rows(dbapi.connect(node, "test.db"), "BEGIN; INSERT INTO t VALUES (1)"),
+        lambda: engine.connect().execute(INSERT),
+        lambda: orm.Session(engine).execute(INSERT),
+    ):
+        change()
+        gc.collect()
+        assert capsys.readouterr().err.count("never committed") == 1
+    assert stored(node) == []
+
+
+PROGRAM = """
+import sys, threading, dqlitepy.sqlalchemy, sqlalchemy
+assert "libdqlitepy" not in sys.modules
+assert dqlitepy.dbapi.__file__.endswith("dbapi.py") and dqlitepy.sqlalchemy.__file__.endswith("sqlalchemy.py")
+node = dqlitepy.Node(sys.argv[1], sys.argv[2])
+node.start()
+dqlitepy.sqlalchemy.register_dqlite_node(node)
+core = sqlalchemy.create_engine("dqlite://").connect()
+core.exec_driver_sql("CREATE TABLE t (a)")
+core.exec_driver_sql("INSERT INTO t VALUES (1)")
+print(len(node.query("SELECT * FROM t")))
+threading.Thread(target=lambda kept: threading.Event().wait(), args=[core], daemon=True).start()
+"""
+
+
+@pytest.mark.parametrize("is_other_release", [False, True])
+def test_only_the_known_release_is_corrected_and_reports_at_exit(address, tmp_path, is_other_release):
+    copy_dqlitepy(tmp_path / "site/dqlitepy")
+    with open(tmp_path / "site/dqlitepy/node.py", "a") as source:
+        source.write("# another release\n" * is_other_release)
+    variables = {"PYTHONPATH": f"{tmp_path}/site:{os.environ['PYTHONPATH']}"}
+    code, out, err = support.run_python(PROGRAM, address, tmp_path / "data", variables=variables)
+    assert (code, out, err.count("never committed")) == ((0, "1\n", 0) if is_other_release else (0, "0\n", 1)), err
