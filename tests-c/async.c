@@ -301,11 +301,11 @@ static void statements_and_batches(void)
 	CHECK_OK(dqlitepy_queue_session_exec(queue, 2, session, "INSERT INTO t VALUES (?, ?)", -1, sets, 1));
 	CHECK_OK(dqlitepy_queue_session_query(queue, 3, session, "SELECT ?", -1, sets, 2));
 	CHECK_OK(dqlitepy_queue_session_exec_batch(queue, 4, session, "INSERT INTO t VALUES (?, ?)", -1, sets, 3, 2));
-	exec(queue, 5, session, "COMMIT");
 	expect(queue, 1, DQLITEPY_OK);
 	expect(queue, 2, DQLITEPY_INVALID);
 	expect(queue, 3, DQLITEPY_INVALID);
 	expect(queue, 4, DQLITEPY_INVALID);
+	exec(queue, 5, session, "COMMIT");
 	expect(queue, 5, DQLITEPY_OK);
 	close_all(queue, session, node);
 }

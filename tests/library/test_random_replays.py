@@ -210,8 +210,11 @@ def lose_connections(new_node, seed):
             # The second loss often hits the replay.
             node.proxy.countdowns = [dice.choice([0, 0, 1, 2, 3]), dice.randrange(30)]
 
+    def connect_other(name):
+        return libdqlitepy.connect(node, name, autocommit=True, check_same_thread=False)
+
     with new_node as node, libdqlitepy.Client([node.address]) as client, ThreadPoolExecutor(1) as pool:
-        asyncio.run(play(seed, 500, [node.address], lambda name: libdqlitepy.connect(node, name, autocommit=True), disturb))
+        asyncio.run(play(seed, 500, [node.address], connect_other, disturb))
     print(fates)
     # The default seed must meet every fate.
     assert len(fates) >= (4 if chosen_seed(seed) else 7) and fates["survived"] and fates["overtaken"] and fates["differed"]
