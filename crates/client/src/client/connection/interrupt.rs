@@ -243,6 +243,13 @@ impl WakeSlot {
         state.wakers.push(by);
         Ok(())
     }
+
+    /// Follows two idle sessions that have exchanged their connections.
+    pub fn exchange_watched(&self, other: &Self) {
+        let own = std::mem::take(&mut self.state.lock().wakers);
+        let others = std::mem::replace(&mut other.state.lock().wakers, own);
+        self.state.lock().wakers.extend(others);
+    }
 }
 
 impl State {
