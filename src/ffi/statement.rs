@@ -333,7 +333,8 @@ pub extern "C" fn dqlitepy_statement_set_begin(statement: dqlitepy_handle, mode:
 /// Executes the statement with its bound values. Result rows are discarded.
 ///
 /// @param statement the statement
-/// @param last_insert_id_out receives the rowid of an INSERT or REPLACE, else 0; may be NULL
+/// @param last_insert_id_out receives last_insert_rowid() after an INSERT or REPLACE, else 0; may be NULL. After an upsert that updates,
+///   and for a table WITHOUT ROWID, that is an earlier statement's row: use RETURNING there
 /// @param rows_affected_out receives the number of changed rows, 0 on failure; may be NULL
 /// @note Blocks as dqlitepy_session_exec.
 /// @return as dqlitepy_session_exec. Also DQLITEPY_MISUSE if the statement's session is closed, or if another thread is using the

@@ -47,6 +47,8 @@ impl<'a> Statement<'a> {
     }
 
     /// Runs an INSERT and returns the rowid of the new row, or `None` if it has changed no row.
+    ///
+    /// After an upsert that updates, and for a table WITHOUT ROWID, that is an earlier statement's row. Use RETURNING there.
     pub fn insert(&mut self, parameters: &[Value]) -> Result<Option<i64>> {
         self.bind_all(parameters)?;
         let (mut rowid, mut changes) = (0, 0);
