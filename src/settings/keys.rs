@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use dqlitepy_common::marker::{self, Content};
 use dqlitepy_common::setting::switch;
 
-use super::lookup::Opener;
+use super::opener::Opener;
 use super::path::{check_folder, doubt_about_file};
 use crate::client::ClusterId;
 use crate::db::{self, ReadMode};

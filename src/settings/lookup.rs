@@ -12,6 +12,7 @@ use dqlitepy_common::marker::{self, Content};
 use parking_lot::Mutex;
 
 use super::keys::{Settings, has_node};
+use super::opener::Opener;
 use crate::error::{Error, Result};
 use crate::fork::{Inherited, PerProcess};
 use crate::node;
@@ -27,15 +28,6 @@ static CHANGING: PerProcess<Mutex<()>> = PerProcess::new();
 struct Opened {
     settings: Vec<(String, String)>,
     warning: String,
-}
-
-/// The callbacks into the application's SQLite that are available while it opens a file.
-pub(crate) trait Opener {
-    fn may_create(&self) -> bool;
-    /// Reads the file's first `length` bytes through SQLite's own VFS. Opening and closing the file directly would drop the
-    /// process's POSIX locks on it.
-    fn read_start(&self, length: usize) -> Option<Vec<u8>>;
-    fn warn(&self, message: &str);
 }
 
 /// Returns the settings in the marker at `path`. A marker is a text file that names a replicated database. Returns None if SQLite

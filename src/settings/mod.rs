@@ -3,10 +3,12 @@
 
 mod keys;
 mod lookup;
+mod opener;
 mod path;
 mod role;
 
-pub(crate) use keys::{Cluster, Settings, doubt_about_dir, has_node, needs_node};
-pub(crate) use lookup::{Opener, look_up, warning_about, was_marker};
+pub(crate) use keys::{Cluster, Settings, doubt_about_dir, needs_node};
+pub(crate) use lookup::{look_up, warning_about, was_marker};
+pub(crate) use opener::Opener;
 pub(crate) use path::resolve;
 pub(crate) use role::Role;

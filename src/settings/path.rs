@@ -2,7 +2,7 @@
 
 use std::path::{Component, Path, PathBuf};
 
-use super::lookup::Opener;
+use super::opener::Opener;
 use crate::error::{Error, Result};
 
 const SQLITE_HEADER: &[u8] = b"SQLite format 3\0";
