@@ -8,7 +8,7 @@
 //! same header, so the evidence for go-dqlite is the data directory or a member.
 //!
 //! A node checks all databases once after its upgrade, and a database also when it is first opened, because it may come from a
-//! backup. The rebuild waits until all members are upgraded, because an old leader would find the rebuilt indexes damaged.
+//! backup. The rebuild waits until no member runs go-dqlite, because such a leader would find the rebuilt indexes damaged.
 
 use std::collections::{HashSet, VecDeque};
 use std::fs;
@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::client::{Broken, Connector, WakeSlot, has_older_member};
+use crate::client::{Broken, Connector, WakeSlot, has_go_dqlite_member};
 use crate::db::reindex::{self, EARLIER_SQLITE, INDEXES, Outcome, is_permanent};
 use crate::db::session::Session;
 use crate::db::transport::PagedSession;
@@ -38,7 +38,7 @@ const NOTE: &str = "like-indexes";
 const CHECKED_WITH: &str = "3.55/";
 /// Takes the place of a name, and stands for all databases that existed at the upgrade.
 const ALL: &str = "/";
-/// Takes the place of a name in the queue, and stands for the question whether a new node has joined older members.
+/// Takes the place of a name in the queue, and stands for the question whether a new node has joined members of go-dqlite.
 const JOINED: &str = "//";
 /// Takes the place of a name, and says that go-dqlite has written the databases for which `ALL` will stand.
 const FROM_GO_DQLITE: &str = "/go-dqlite";
@@ -47,8 +47,6 @@ const BLOCKED: &str = "/blocked/";
 
 /// go-dqlite writes none of these files. Each release through which a program's own SQLite can write leaves some of them.
 const OWN_FILES: [&str; 5] = ["cluster-id", "manifest", "info.yaml.copy", "cluster.yaml.copy", NOTE];
-/// Only members that report no release are older than this one.
-const ANY_RELEASE: &str = "0.0";
 
 /// The longest time that a caller waits for a check, and the interval between the attempts in the background.
 const SHORT: Duration = Duration::from_secs(5);
@@ -97,7 +95,7 @@ impl OutdatedIndexes {
         }
     }
 
-    /// Checks all databases in the background if the directory or the cluster comes from an earlier release. Remote clients need this.
+    /// Checks all databases in the background if they come from an earlier release or from go-dqlite. Remote clients need this.
     pub(crate) fn check_all(self: &Arc<Self>, is_new_directory: bool, has_peers: bool) {
         if is_new_directory && !self.note.has(FROM_GO_DQLITE) {
             self.note.add(ALL);
@@ -174,15 +172,12 @@ impl OutdatedIndexes {
     fn attempt(self: &Arc<Self>, database: &str, deadline: Instant) -> bool {
         let done = self.wake.call(|call| {
             let connector = self.connector.for_call(call);
-            let is_mixed = || has_older_member(&connector, env!("CARGO_PKG_VERSION"), deadline);
+            let is_mixed = || has_go_dqlite_member(&connector, deadline);
             match database {
                 JOINED if is_mixed()? => {
-                    // The older members may be removed instead of upgraded.
-                    let has_go_dqlite = has_older_member(&connector, ANY_RELEASE, deadline)?;
+                    // Those members may be removed instead of upgraded.
                     let _ = fs::remove_file(&self.note.0);
-                    if has_go_dqlite {
-                        self.note.add_durably(FROM_GO_DQLITE);
-                    }
+                    self.note.add_durably(FROM_GO_DQLITE);
                     self.postpone(ALL);
                     Ok(true)
                 }

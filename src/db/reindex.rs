@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use dqlitepy_common::sql::{Class, Tokens, content};
 
-use crate::client::has_older_member;
+use crate::client::has_go_dqlite_member;
 use crate::db::handles::session::quoted;
 use crate::db::session::Session;
 use crate::db::sql::Statement;
@@ -15,7 +15,7 @@ use crate::error::{Error, Result};
 use crate::log;
 use crate::pages::{Field, PAGE_SIZE};
 
-/// The SQLite of all earlier releases, as a database's header names it.
+/// The SQLite of the releases before 0.8, as a database's header names it.
 pub(super) const EARLIER_SQLITE: u32 = 3_054_001;
 
 /// Finds the indexes with a condition, an expression, a generated column, or a default value that SQLite converts for the rows from
@@ -49,8 +49,8 @@ pub(super) fn after_restore(session: &mut Session, source: &Path, deadline: Inst
         return;
     }
     let repaired = session.texts(INDEXES, deadline).and_then(|found| {
-        // An older member checks all databases at its upgrade.
-        if found.is_empty() || has_older_member(session.connector(), env!("CARGO_PKG_VERSION"), deadline)? {
+        // A member checks all databases when it moves from go-dqlite.
+        if found.is_empty() || has_go_dqlite_member(session.connector(), deadline)? {
             return Ok(());
         }
         repair(session, deadline).map(drop)

@@ -269,7 +269,7 @@ def refuse_vote_as_leader(leader_id, leader, member, term, answered):
 
 
 def test_only_a_refused_question_starts_a_new_term(three):
-    """A leader also sends a refused vote to open a connection. That does not show a leader of 0.2, which cannot report."""
+    """A leader also sends a refused vote to open a connection. That does not show a leader that cannot report."""
     a, b, _ = three.nodes
     leader_id = three.status(a)["id"]
     kill(*three.nodes)

@@ -1,6 +1,5 @@
 """Drives a headless Chromium through its DevTools pipe. The browser can reach nothing but loopback addresses."""
 
-import base64
 import itertools
 import json
 import os
@@ -92,6 +91,3 @@ class Browser:
     def emulate(self, width, scheme):
         self.call("Emulation.setDeviceMetricsOverride", width=width, height=800, deviceScaleFactor=1, mobile=False)
         self.call("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": scheme}])
-
-    def screenshot(self, path):
-        path.write_bytes(base64.b64decode(self.call("Page.captureScreenshot", captureBeyondViewport=True)["data"]))

@@ -98,7 +98,7 @@ impl Marker {
         let path = self.path.to_str().filter(|path| !path.contains(char::is_control));
         let origin = path.map(|path| format!("{origin}{path}\n")).unwrap_or_default();
         let mut text = format!("{PREFIX}{VERSION}\n{}{origin}end\n", lines.collect::<String>());
-        // 0.2 takes every file of such a size for a database.
+        // A file of such a size may be a database, so `has_usual_size` excludes it.
         if text.len().is_multiple_of(512) {
             text.push('\n');
         }

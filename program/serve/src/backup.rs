@@ -175,7 +175,7 @@ impl NodeBackup {
                 store: store::open(store, options.backup != options.restore_from)?,
                 keep: options.backup_keep,
             };
-            let source = Box::new(Remote::new(connection(address, BACKUP_TIMEOUT_MS), &[]));
+            let source = Box::new(Remote::new(connection(address, BACKUP_TIMEOUT_MS)));
             Ok(Job::new(source, target, &[], options.backup_full_every))
         });
         let resolve = |name: &str| Path::new(name).canonicalize().unwrap_or_else(|_| name.into());

@@ -13,13 +13,11 @@ use crate::db::backup::source::Source;
 use crate::db::backup::staging::Staging;
 use crate::db::backup::{Task, dump, file, is_damage};
 use crate::db::session::Session;
-use crate::db::session::failure::code;
 use crate::db::sql::value::TOO_BIG;
 use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::memory;
 use crate::pages::{EmptyDatabase, Field, LARGEST_COMMIT, LOCK_PAGE, PAGE_SIZE, Room, for_replication};
-use crate::wire::{Request, Response};
 
 /// The minimum number of pages per commit (4 MiB) when a restore uses several commits. The value is small so that a node close to
 /// its memory limit can still process the commit, which takes three times the commit's size in memory.
@@ -395,18 +393,8 @@ fn leader_takes_pages(task: &mut Task<'_>, checked: &Checked) -> Result<bool> {
 pub(crate) fn older_member(connector: &Connector, deadline: Instant) -> Result<Option<String>> {
     let listed = members(&mut connector.leader(deadline)?.0, deadline)?;
     let mut addresses = listed.into_iter().map(|member| member.address);
-    Ok(addresses.find(|address| is_older(connector, address)))
-}
-
-/// Returns true if the member at `address` is reachable but does not support the PAGES request. Old versions of dqlite do not
-/// answer that request at all.
-fn is_older(connector: &Connector, address: &str) -> bool {
-    let deadline = || Instant::now() + limits::PROBE;
-    let Ok((mut conn, _)) = connector.dial_member(address, deadline()) else {
-        return false;
-    };
-    match conn.call(&Request::Pages, deadline()) {
-        Ok(Response::Failure { code, .. }) => code == code::UNKNOWN_REQUEST,
-        _ => true,
-    }
+    Ok(addresses.find(|address| {
+        let dialled = connector.dial_member(address, Instant::now() + limits::PROBE);
+        dialled.is_ok_and(|(_, node)| node.profile.is_none())
+    }))
 }

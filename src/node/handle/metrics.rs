@@ -64,7 +64,7 @@ impl Node {
     pub(crate) fn full_metrics(&self, format: Format) -> Vec<u8> {
         match self.instance() {
             Some(instance) => report(&instance, &self.look, format),
-            // A node that is down has metrics too, and an older one reports a part.
+            // A node that is down has metrics too.
             None => self
                 .ask_for_metrics(format)
                 .unwrap_or_else(|| format.render(|into| figures(self, into))),

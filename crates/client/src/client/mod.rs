@@ -25,7 +25,7 @@ pub use leader::survey::{Report, Survey};
 pub use membership::change::assign;
 pub use membership::client::Client;
 pub use membership::leader_watch::while_led;
-pub use membership::release::has_older_member;
+pub use membership::release::has_go_dqlite_member;
 pub use membership::role_changes::{adjust_once, give_lead_away, handover, is_adjusted, stand_by};
 pub use membership::roles::{Targets, may_change};
 pub use membership::room::room;

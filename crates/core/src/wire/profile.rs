@@ -96,8 +96,7 @@ impl Profile {
             return Ok((None, None));
         };
         let note = String::from_utf8_lossy(from.text("note")?).into_owned();
-        let setup = (!from.is_empty()).then(|| Setup::decode(&mut from)).transpose()?;
-        Ok((Some(note).filter(|it| !it.is_empty()), setup))
+        Ok((Some(note).filter(|it| !it.is_empty()), Some(Setup::decode(&mut from)?)))
     }
 
     /// Appends a LEADER request that asks whether the node's cluster was recovered from the one with this short id.

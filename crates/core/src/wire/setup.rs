@@ -18,7 +18,7 @@ pub struct Setup {
     pub checked_ms_ago: Option<u64>,
     /// Why a start would fail, according to that check.
     pub problem: Option<String>,
-    /// Whether a reboot empties the data directory. Since 0.9, like `settings`.
+    /// Whether a reboot empties the data directory.
     pub is_volatile: bool,
     pub settings: Vec<SharedSetting>,
 }
@@ -67,17 +67,15 @@ impl Setup {
             validity: (end != 0).then_some((start, end)),
             checked_ms_ago: (age != u64::MAX).then_some(age),
             problem: Some(text(from, "problem")?).filter(|it| !it.is_empty()),
-            ..Self::default()
+            is_volatile: from.u64("setup flags")? & 1 != 0,
+            settings: Vec::new(),
         };
-        if !from.is_empty() {
-            setup.is_volatile = from.u64("setup flags")? & 1 != 0;
-            for _ in 0..from.u64("number of settings")? {
-                setup.settings.push(SharedSetting {
-                    key: text(from, "key")?,
-                    value: text(from, "value")?,
-                    must_agree: from.u64("rule")? & 1 != 0,
-                });
-            }
+        for _ in 0..from.u64("number of settings")? {
+            setup.settings.push(SharedSetting {
+                key: text(from, "key")?,
+                value: text(from, "value")?,
+                must_agree: from.u64("rule")? & 1 != 0,
+            });
         }
         Ok(setup)
     }

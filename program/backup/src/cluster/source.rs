@@ -151,8 +151,6 @@ pub trait Source: Send + Sync {
 /// A real cluster. Between calls it keeps at most one connection.
 pub struct Remote {
     connection: Connection,
-    /// One of the databases that the user has named, if any.
-    named: Option<String>,
     /// What the last survey has left for the next one.
     memory: Mutex<Memory>,
 }
@@ -161,16 +159,13 @@ pub struct Remote {
 struct Memory {
     /// The name of any database of the cluster, and a session on it.
     session: Option<(String, Session)>,
-    /// A leader's address, and whether that leader sends pages.
-    sends_pages: Option<(String, bool)>,
     index: Option<u64>,
 }
 
 impl Remote {
-    pub fn new(connection: Connection, named: &[String]) -> Self {
+    pub fn new(connection: Connection) -> Self {
         Self {
             connection,
-            named: named.first().cloned(),
             memory: Mutex::default(),
         }
     }
@@ -184,26 +179,8 @@ impl Remote {
         databases::open(&connection, database)
     }
 
-    /// Whether to ask the leader for its status. Old versions of dqlite never answer that request, and databases that
-    /// the user has named can be backed up without it.
-    fn may_ask(&self, leader: &str, memory: &mut Memory) -> Result<bool> {
-        let Some(database) = &self.named else {
-            return Ok(true);
-        };
-        if let Some((_, sends_pages)) = memory.sends_pages.as_ref().filter(|(known, _)| known == leader) {
-            return Ok(*sends_pages);
-        }
-        let tried = databases::open(&self.connection, database)?.read_pages(None, |_| false);
-        let sends_pages = !tried.is_err_and(|error| error.kind() == NO_PAGES);
-        memory.sends_pages = Some((leader.to_owned(), sends_pages));
-        Ok(sends_pages)
-    }
-
-    fn ask(&self, leader: String, asked: Moment, memory: &mut Memory) -> Result<Survey> {
-        let status = match self.may_ask(&leader, memory)? {
-            true => self.connection.client()?.status(&leader)?,
-            false => serde_json::Value::Null,
-        };
+    fn ask(&self, leader: String, asked: Moment) -> Result<Survey> {
+        let status = self.connection.client()?.status(&leader)?;
         let listed = databases::listed_in(&status).map(|listed| {
             let listed = listed.into_iter().filter(|database| database.name != CLAIM_DATABASE);
             listed.map(|database| (database.name.clone(), database)).collect()
@@ -226,7 +203,7 @@ impl Remote {
         let (name, session) = match memory.session.take() {
             Some(session) => session,
             None => {
-                let survey = self.ask(self.leader()?, asked, memory)?;
+                let survey = self.ask(self.leader()?, asked)?;
                 let listed = survey.databases.iter().flat_map(BTreeMap::values);
                 let Some(name) = listed.max_by_key(|it| it.has_tables()).map(|it| it.name.clone()) else {
                     return Ok(survey);
@@ -239,7 +216,7 @@ impl Remote {
             Err(failure) if failure.cause != CORRUPT => return Err(failure),
             _ => {}
         }
-        let survey = self.ask(session.leader()?, asked, memory)?;
+        let survey = self.ask(session.leader()?, asked)?;
         // The members may have changed without a write. The library remembers them when it connects, and the survey holds anyway.
         if std::mem::replace(&mut memory.index, survey.index) != survey.index {
             let _ = self.leader();

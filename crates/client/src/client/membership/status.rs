@@ -9,7 +9,6 @@ use crate::client::leader::introduction::introduce;
 use crate::client::membership::client::Client;
 use crate::client::membership::probe::{Metadata, describe};
 use crate::error::{Error, Kind, Result};
-use crate::limits;
 use crate::net::Address;
 use crate::wire::{Profile, Request, Response, Setup, StoreReport};
 
@@ -21,11 +20,11 @@ pub struct Status {
     pub metadata: Metadata,
     /// The node's raft state and databases. None if it runs go-dqlite.
     pub more: Option<More>,
-    /// The state of the node's page store. None if the node runs go-dqlite.
+    /// The state of the node's page store. None if the node runs go-dqlite or an incompatible release.
     pub store: Option<StoreReport>,
     pub profile: Option<Profile>,
     pub note: Option<String>,
-    /// None if the node runs go-dqlite.
+    /// None if the node runs go-dqlite or an incompatible release.
     pub setup: Option<Setup>,
     pub cluster_id: Option<ClusterId>,
     pub recovered_from: Vec<ClusterId>,
@@ -77,17 +76,18 @@ impl Client {
         let mut conn = self.connector.dial(&address.to_string(), deadline)?;
         let metadata = describe(&mut conn, deadline)?;
         let node = introduce(&mut conn, deadline)?;
+        // dqlite 1.11 never answers a request that it does not know.
         let more = match node.profile {
             Some(_) => more(&mut conn, deadline)?,
-            None => more_unless_silent(&mut conn, deadline)?,
-        };
-        let store = match more {
-            Some(_) => store(&mut conn, deadline)?,
             None => None,
         };
-        let (note, setup) = match node.profile.is_some() {
-            true => conn.ask_for_note(writes, deadline).map_err(Broken::into_error)?,
-            false => (None, None),
+        // The remaining answers of an incompatible release may have another form.
+        let (store, (note, setup)) = match more.is_some() && node.check_release().is_ok() {
+            true => (
+                Some(store(&mut conn, deadline)?),
+                conn.ask_for_note(writes, deadline).map_err(Broken::into_error)?,
+            ),
+            false => Default::default(),
         };
         Ok(Status {
             metadata,
@@ -136,23 +136,10 @@ pub fn committed_index(leader: &mut Conn, member: u64, applied: u64, deadline: I
     }
 }
 
-fn store(conn: &mut Conn, deadline: Instant) -> Result<Option<StoreReport>> {
+fn store(conn: &mut Conn, deadline: Instant) -> Result<StoreReport> {
     match conn.call(&Request::Store, deadline).map_err(Broken::into_error)? {
-        Response::Store(report) => Ok(Some(report)),
-        Response::Failure { code, .. } if code == UNKNOWN_REQUEST => Ok(None),
+        Response::Store(report) => Ok(report),
         other => Err(unexpected("STORE", &other)),
-    }
-}
-
-/// dqlite 1.11 never answers a request that it does not know. After None, the connection may be unusable.
-fn more_unless_silent(conn: &mut Conn, deadline: Instant) -> Result<Option<More>> {
-    let now = Instant::now();
-    match more(
-        conn,
-        now + limits::PROBE.min(deadline.saturating_duration_since(now) / 2),
-    ) {
-        Err(error) if error.kind() == Kind::Timeout => Ok(None),
-        answer => answer,
     }
 }
 

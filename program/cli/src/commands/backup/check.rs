@@ -25,10 +25,7 @@ const SHORTEST_PAUSE: Duration = Duration::from_millis(500);
 /// Returns the store's faults and warnings, and shows the faults' remedies. It fails only for a wrong argument or an interrupt.
 pub(crate) fn check_store(cluster: &Cluster, store: &str) -> Result<Vec<Finding>> {
     let store = store::open(store, false)?;
-    let source = Remote::new(
-        connect::connection(&cluster.addresses, &cluster.connect, 10)?.into(),
-        &[],
-    );
+    let source = Remote::new(connect::connection(&cluster.addresses, &cluster.connect, 10)?.into());
     let patience = connect::milliseconds(cluster.connect.timeout_ms(CATCH_UP_SECONDS));
     let (mut warnings, mut faults) = (Vec::new(), Vec::new());
     let judged = source.survey().and_then(|survey| {

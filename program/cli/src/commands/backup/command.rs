@@ -62,7 +62,7 @@ pub(super) fn backup(options: &Backup) -> Result<i32> {
     if names != options.databases && !names.iter().any(|name| name == CATALOG) {
         names.push(CATALOG.to_owned());
     }
-    let source = Box::new(Remote::new(connection.clone().into(), &names));
+    let source = Box::new(Remote::new(connection.clone().into()));
     let job = Job::new(source, target, &names, options.full_every);
     if options.follow {
         follow_until_signal(job, options.metrics_file.clone())

@@ -379,7 +379,7 @@ impl Run<'_> {
         if !is_whole || self.options.new_name.is_some() {
             return Ok(None);
         }
-        Ok(self.plan.record_descent(store, self.cluster_id(connection)?))
+        Ok(self.plan.record_descent(store, cluster_id(connection)?))
     }
 
     /// Lets the store keep the backups of an earlier restore's data, unless this restore only adds a copy.
@@ -389,19 +389,11 @@ impl Run<'_> {
         {
             return Ok(());
         }
-        let forgotten = (self.plan).forget_other_sources(&*self.store, self.cluster_id(connection)?);
+        let forgotten = (self.plan).forget_other_sources(&*self.store, cluster_id(connection)?);
         forgotten.map_err(|failure| Failure {
             message: format!("nothing was restored, because the record of an earlier restore must go first: {failure}"),
             ..failure
         })
-    }
-
-    fn cluster_id(&self, connection: &Connection) -> Result<ClusterId> {
-        // The name of a database lets the survey recognize go-dqlite, which has no catalog.
-        let first = self.plan.choices.first().filter(|_| self.catalog.is_none());
-        let name = first.map(|choice| self.options.new_name.as_ref().unwrap_or(&choice.target).clone());
-        let survey = Remote::new(connection.clone().into(), name.as_slice()).survey()?;
-        Ok(survey.cluster)
     }
 
     /// Returns false if the restore only adds a copy, or replaces databases outside the folder of `run`.
@@ -454,4 +446,8 @@ impl Run<'_> {
             .filter(is_covered)
             .collect())
     }
+}
+
+fn cluster_id(connection: &Connection) -> Result<ClusterId> {
+    Ok(Remote::new(connection.clone().into()).survey()?.cluster)
 }
