@@ -1,7 +1,7 @@
 """A program catches a failed INSERT, reads a counter in a snapshot, loses its connection, and raises the counter.
 
 It may continue its transaction first, and other requests make calls that store nothing.
-A replay cannot check the snapshot, so a transaction whose first change has failed is never replayed.
+A replay cannot check the snapshot, so it must not hide the lost lock.
 """
 
 import asyncio

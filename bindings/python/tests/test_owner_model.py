@@ -7,6 +7,8 @@ import asyncio
 import inspect
 import os
 import random
+import time
+import warnings
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, nullcontext
@@ -27,6 +29,11 @@ BARE = ["execute", "executemany", "returning", "script", "begin", "statements", 
 EXCLUSIVE = ["transaction", "run_transaction", "run_whole"]
 FORMS = [*BARE, "block", *EXCLUSIVE, "read", "stray commit", "stray rollback"]
 FAULTS = ["first", "constraint", "conflict", "exception", *[None] * 5]
+
+
+@pytest.fixture(autouse=True)
+def scripts_roll_back():
+    warnings.filterwarnings("ignore", "a transaction was rolled back .* in executescript")
 
 
 class PlannedError(Exception):
@@ -59,6 +66,8 @@ class Request:
             result = await done(getattr(self.shared, name)(*arguments))
             return await done(result.fetchall()) if getattr(result, "description", None) else None
 
+        if not self.is_async:
+            time.sleep(0.0001)  # lets other threads in
         if not self.helpers:
             return await step()
         return await asyncio.create_task(step()) if self.is_async else self.helpers.submit(at_once, step()).result()
@@ -163,7 +172,6 @@ def test_each_caller_gets_what_it_was_told(node, database, driver, hands_over):
     assert broken_promises(node, database, driver, chosen_seed(1), hands_over=hands_over) == {}
 
 
-@pytest.mark.filterwarnings("ignore::libdqlitepy.PortingWarning")
 @pytest.mark.parametrize("driver", [Threads, Tasks])
 def test_the_model_finds_a_join_of_two_callers(node, database, driver, monkeypatch):
     joins = [rules.RUN if it is rules.WAIT else it for it in rules._TABLE["foreign"]]

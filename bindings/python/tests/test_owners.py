@@ -65,6 +65,15 @@ def test_the_changes_of_an_ended_caller_are_never_stored(connection, other, help
     assert stored(other) == [1]
 
 
+def test_a_reset_counts_as_the_rollback_of_dropped_changes(connection, other):
+    asyncio.run(asyncio.to_thread(connection.execute, INSERT, [9]))
+    with pytest.raises(db.ProgrammingError, match=REMEDY):
+        stored(connection)
+    connection.reset()
+    write(connection, 1)
+    assert stored(other) == [1]
+
+
 def test_only_calls_of_the_driver_belong_to_their_maker(other, run):
     async def helper(shared, value):
         await shared.execute(INSERT, [value])

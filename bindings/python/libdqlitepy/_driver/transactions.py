@@ -59,6 +59,7 @@ class Transactions(Session):
         levels.plan(self._turns, level, in_transaction=self._in_transaction)
         try:
             if not level.is_nested:
+                self._turns.note_exclusive(is_open=True)
                 yield from self._ensure_transaction("READ ONLY" if level.read_only else "IMMEDIATE")
                 self._want_transaction()
             elif level.savepoint:
@@ -206,6 +207,7 @@ class Transactions(Session):
         refuse_open_transaction(self._in_transaction, "run_transaction")
         levels.refuse_late_member(self._turns.scopes.current())
         self._turns.repeats = repeats
+        self._turns.note_exclusive(is_open=True)
         try:
             yield from self._ensure_transaction("IMMEDIATE")
         except errors.Error:
@@ -248,6 +250,7 @@ class Transactions(Session):
             levels.refuse_late_member(self._turns.scopes.current())
         self._has_unprotected_read = False
         self._has_temporary |= any(it.kind.names_temporary for it in whole.statements)
+        self._turns.note_exclusive(is_open=True)
         yield from self._wait(self._send_whole(whole))
 
     def _send_whole(self, whole: Whole) -> Pending:

@@ -150,6 +150,8 @@ class Turns(Ownership):
         in_transaction = _steps.in_transaction(session) == 1
         if self.waiters and not (in_transaction or has_failed or isinstance(self.running, Level)):
             self._progress_at = _turns.monotonic()
+        if not in_transaction:
+            self.note_exclusive(is_open=False)
         if self.owner and not in_transaction:
             if has_failed and self.owner.attempt_depth:  # the function may catch the error, and commit its rest alone
                 self.owner.is_lost = True

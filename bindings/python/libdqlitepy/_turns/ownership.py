@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from libdqlitepy import _steps, errors
@@ -29,6 +29,7 @@ class Ownership:
         self.writer: callers.Caller | None = None
         """The flow of the latest call that could begin a transaction. This flow owns an open one that no scope owns."""
         self.hidden_writer: callers.Caller | None = None  # whose transaction `in_transaction` has denied to another flow
+        self._exclusive = 0  # grows at the start and the end of each transaction that nobody may join, and so is odd inside
         self.has_dropped = False  # the changes of an ended flow, which the next commit may mean
         self.repeats: Repeats | None = None  # of the run_transaction whose transaction is open
         self.untold: dict[callers.Caller, str] = {}
@@ -47,20 +48,32 @@ class Ownership:
         if is_open and isinstance(block, Block) and self.writer is block.flow:
             self.owner, block.writers = block, {block.flow}
 
-    def hides_transaction(self) -> bool:
-        """Whether the open transaction is that of another caller. One whose writer has ended concerns everybody."""
+    def note_exclusive(self, *, is_open: bool) -> None:
+        if self._exclusive % 2 != is_open:
+            self._exclusive += 1
+
+    def shows_transaction(self, is_open: Callable[[], bool]) -> bool:
+        """Whether the caller has the open transaction. One whose writer has ended concerns everybody.
+
+        The caller lacks the lock, so other threads may begin and end transactions between any two lines.
+        """
+        exclusive = self._exclusive
+        if not is_open():
+            return False
         scope, owner, writer = self.scopes.current(), self.outermost(), self.writer
-        if owner:
-            is_joined = self.allows_handover and isinstance(owner, Block) and scope is self.outside and not self.repeats
-            return not is_joined and owner not in (*scope.outwards(), scope.acts_for)
+        if owner and owner in (*scope.outwards(), scope.acts_for):
+            return True
         if self.allows_handover:
+            may_join = not owner or (isinstance(owner, Block) and scope is self.outside and not self.repeats)
+            return may_join and exclusive == self._exclusive and exclusive % 2 == 0
+        if owner or not writer:
             return False
         if self.empty.is_open:
-            return callers.flow() not in self.empty.failed
-        if writer is callers.flow() or callers.has_ended(writer):
-            return False
+            return callers.flow() in self.empty.failed
+        if writer is callers.flow() or (callers.has_ended(writer) and is_open() and writer is self.writer):
+            return True
         self.hidden_writer = writer
-        return True
+        return False
 
     def hides_changes(self, session: int) -> bool:
         """Whether the program may have skipped the commit of the open transaction, because `in_transaction` was false."""
@@ -189,6 +202,7 @@ class Ownership:
             if message:
                 self.untold[caller] = message
             raise
+        self.has_dropped = False
         self.forget_losses()
 
     def tell_loss(self) -> None:
@@ -205,6 +219,7 @@ class Ownership:
         while isinstance(self.owner, Level):
             self.owner.is_lost, self.owner = True, self.owner.parent
         self.owner = None
+        self.note_exclusive(is_open=False)
 
     def abandoned(self) -> Scope | None:
         """Returns the outermost scope that was left with changes to undo. Nobody else may run before that."""

@@ -104,7 +104,7 @@ def _row_of_block(turns: Ownership, owner: Scope, call: Call) -> str:
 
 
 def _row_of_flow(turns: Ownership, call: Call) -> str:
-    if turns.writer in (None, call.flow):  # nobody has begun the lost transaction of a resumed session
+    if turns.writer is call.flow:
         return "own"
     if turns.allows_handover:
         return "handed over"
