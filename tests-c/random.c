@@ -513,6 +513,7 @@ static void against_a_model_of_three(void)
 	struct helper helper = start_helper((const char *const[]){ "members", list, addresses[0], addresses[1], path_in_test_dir("c"),
 								    path_in_test_dir("d"), NULL });
 	CHECK_TEXT(helper_line(&helper, 30), "ready");
+	CHECK_OK(dqlitepy_node_start(nodes[1].self.handle)); /* the first call returned before the others ran */
 	make_calls(calls / 3);
 	close(helper.in);
 	CHECK_INT(wait_for_exit(helper.pid, 30), 0);

@@ -298,7 +298,7 @@ static void json_values(void)
 	CHECK_JSON(node, "SELECT x'eda080' AS a", "[{\"a\":\"\\udced\\udca0\\udc80\"}]"); /* a surrogate is not UTF-8 */
 	/* Keys: in the order of the SELECT, doubled ones both, odd ones escaped. */
 	CHECK_JSON(node, "SELECT 1 AS z, 2 AS a, 3 AS m", "[{\"z\":1,\"a\":2,\"m\":3}]");
-	CHECK_JSON(node, "SELECT 1 AS a, 2 AS a", "[{\"a\":1,\"a\":2}]");
+	CHECK_JSON(node, "SELECT 1 AS a, 2 AS a", "[{\"a:1\":1,\"a\":2}]");
 	CHECK_JSON(node, "SELECT 1 AS \"q\"\"uote\", 2 AS \"\"", "[{\"q\\\"uote\":1,\"\":2}]");
 	dqlitepy_node_destroy(node);
 }

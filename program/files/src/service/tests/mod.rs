@@ -191,7 +191,7 @@ fn the_first_start_unites_files_and_stops_at_differing_ones() {
             };
             let mut replica = cluster.replica(address);
             super::adopt_options(&mut replica);
-            start.advance(&mut replica, &|| true)
+            start.advance(&mut replica)
         };
         assert_eq!(advance("b", None, false).unwrap().as_deref(), Some("a"));
         assert_eq!(advance("a", None, false).unwrap().as_deref(), Some("b"));
