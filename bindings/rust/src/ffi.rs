@@ -76,8 +76,6 @@ pub(crate) const STATE_TEMPORARY: c_int = 2;
 pub(crate) const STATE_COUNTERS: c_int = 4;
 pub(crate) const STATE_FOREIGN_KEYS_OFF: c_int = 8;
 pub(crate) const STATE_STOPPED: c_int = 16;
-pub(crate) const SQL_ROWS: c_int = 1;
-pub(crate) const SQL_COUNTERS: c_int = 2;
 pub(crate) const RESTORE_REPLACE: c_int = 1;
 pub(crate) const RESTORE_EMPTY_FIRST: c_int = 2;
 pub(crate) const LOG_DEBUG: c_int = 1;
@@ -277,8 +275,6 @@ unsafe extern "C" {
     pub(crate) fn dqlitepy_client_remove(handle: u64, id: u64) -> c_int;
     pub(crate) fn dqlitepy_client_leader(handle: u64, address_out: *mut *mut c_char) -> c_int;
     pub(crate) fn dqlitepy_client_cluster(handle: u64, json_out: *mut *mut c_char) -> c_int;
-    pub(crate) fn dqlitepy_session_offer_lock(session: u64) -> c_int;
-    pub(crate) fn dqlitepy_sql_classify(sql: *const c_char, sql_size: i64, keyword_out: *mut *mut c_char, flags_out: *mut c_int) -> c_int;
     pub(crate) fn dqlitepy_node_recover(handle: u64) -> c_int;
     pub(crate) fn dqlitepy_node_check_recovery(handle: u64) -> c_int;
     pub(crate) fn dqlitepy_node_change_address(handle: u64) -> c_int;

@@ -19,7 +19,6 @@ pub mod code {
     pub const BUSY: u64 = 5;
     pub const IO_ERROR: u64 = 10;
     pub const NOT_AUTHORIZED: u64 = 23;
-    pub const UNKNOWN_REQUEST: u64 = 1005;
 }
 
 /// The misleading error message that dqlite returns whenever a QUERY_SQL request fails before the statement starts to run.

@@ -22,6 +22,11 @@ const NOT_WRAPPED: &[&str] = &[
     "dqlitepy_node_exec",
     "dqlitepy_node_query",
     "dqlitepy_node_query_exact",
+    // For drivers that begin transactions by themselves.
+    "dqlitepy_session_offer_lock",
+    "dqlitepy_sql_classify",
+    "DQLITEPY_SQL_ROWS",
+    "DQLITEPY_SQL_COUNTERS",
     // Each call returns its Error, which has the same content.
     "dqlitepy_last_error_code",
     "dqlitepy_handle_last_error",
