@@ -241,7 +241,10 @@ fn backup((address, note): &Host<'_>) -> Option<Finding> {
     let (state, remedy) = match has_succeeded {
         _ if has_conflict => (
             "goes to a store that another cluster uses".to_owned(),
-            format!("give this cluster a store of its own, and {}", restart(note)),
+            format!(
+                "give this cluster a store of its own, and {}; to continue that store, restore it or run `dqlitepy backup --take-over`",
+                restart(note)
+            ),
         ),
         _ if age_seconds < if has_failed { FAILING_SECONDS } else { LATE_SECONDS } => return None,
         true => (format!("has not succeeded for {age_seconds} s"), repair),
