@@ -89,6 +89,8 @@ pub struct Election {
     lost_at: u64,
     lost_in: u64,
     evidence: Evidence,
+    /// The node has followed a leader of a later term since the loss.
+    has_successor: bool,
     /// The term in which no majority can reach this leader, and since when.
     unreachable: Option<(u64, u64)>,
     resigned_at: Option<u64>,
@@ -97,7 +99,12 @@ pub struct Election {
 impl Election {
     fn note_loss(&mut self, cluster: &Cluster, leader: u64, evidence: Evidence, now: u64) {
         (self.lost_leader, self.lost_in, self.lost_at) = (leader, cluster.standing.term, now);
-        self.evidence = evidence;
+        (self.evidence, self.has_successor) = (evidence, false);
+    }
+
+    /// Ends the attempts once a new leader is known. A late attempt would restart the election of that leader's transfer.
+    pub(super) fn note_leader(&mut self, cluster: &Cluster) {
+        self.has_successor |= cluster.follows() && cluster.standing.term > self.lost_in;
     }
 
     fn in_turn(&self, cluster: &Cluster, pause: u64) -> Step {
@@ -132,7 +139,7 @@ impl Election {
         }
         let follows_again = cluster.follows() && (standing.leader, standing.term) == (self.lost_leader, self.lost_in);
         let forgets_leader = follows_again && lost_for < LATE_MESSAGE_MS && self.is_leader_gone();
-        let is_decided = standing.leader != 0 && !forgets_leader;
+        let is_decided = self.has_successor || (standing.leader != 0 && !forgets_leader);
         // A former leader that has voted, as in a transfer, leaves its successor this time.
         let successors_time = standing.election_timeout / 4;
         let step = if is_decided || state.is_barred || !cluster.votes() || lost_for > TRIES_MS {

@@ -109,6 +109,7 @@ impl Rules {
             self.heartbeat.update(&self.cluster, changed, now);
         }
         self.promise.note_leader(&self.cluster, &self.starts);
+        self.election.note_leader(&self.cluster);
         if changed {
             self.silence.restart(now);
         } else if heard_leader {
