@@ -41,8 +41,9 @@ class Bank:
     def work(self, seed, connections, halfway):
         rng = random.Random(seed)
         kinds = [self.on_connection, self.on_connection, self.on_engine, self.joined, self.on_node, self.alone, self.read]
+        kinds += [self.ended_by_node, self.ended_by_sql]
         for step in range(STEPS):
-            key, kind, database = f"{seed}-{step}", rng.choice(kinds), rng.choice(DATABASES)
+            key, kind, database = (f"{seed}-{step}", rng.choice(kinds), rng.choice(DATABASES))
             if step == STEPS // 2:
                 halfway(connections["main.db"], key + "-lost")
             try:
@@ -89,6 +90,28 @@ class Bank:
         with self.node_turn:
             self.node.begin()
             self.transaction("main.db", key, plan, connection.cursor().execute, connection.commit, self.node.rollback)
+
+    def ended_by_node(self, _connections, _database, key, plan):
+        """The program handles a failed node.commit() without a rollback, and goes on."""
+
+        def execute(sql, values):
+            with self.engine.begin() as core:
+                core.exec_driver_sql(sql, values)
+
+        with self.node_turn:
+            self.node.begin()
+            self.transaction("main.db", key, plan.replace("conflict", "orphan"), execute, self.node.commit, self.node.rollback)
+            self.ledger["main.db", key + "+"] = ABSENT | SINGLE
+            execute("INSERT INTO t VALUES (?, ?, NULL)", (key + "+", key + "+"))
+            self.ledger["main.db", key + "+"] = SINGLE
+
+    def ended_by_sql(self, connections, database, key, plan):
+        """The program sends its own BEGIN and ROLLBACK, and goes on."""
+        execute = connections[database].cursor().execute
+        execute("BEGIN")
+        commit = (lambda: execute("COMMIT")) if plan == "orphan" else connections[database].commit
+        self.transaction(database, key, plan, execute, commit, lambda: execute("ROLLBACK"))
+        self.alone(connections, database, key + "+", plan)
 
     def on_node(self, _connections, _database, key, _plan):
         self.ledger["main.db", key] = ABSENT | SINGLE
@@ -152,7 +175,7 @@ def test_random_transactions_during_a_failover(tmp_path):
                     bank.transaction("main.db", key, "commit", connection.cursor().execute, kill_and_commit, connection.rollback)
 
             assert bank.run(fail_over) == ([], [])
-            assert not leader.alive and len(bank.done) == 6
+            assert not leader.alive and len(bank.done) == 8
             # A failover ends at most a few transactions of each thread.
             assert bank.done.total() >= THREADS * (STEPS - 3), bank.done
 

@@ -2,7 +2,9 @@
 
 import gc
 import os
+import sys
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
@@ -250,6 +252,188 @@ def test_collected_changes_are_reported(dbapi, node, engine, capsys):
     assert stored(node) == []
 
 
+FAMILY = """
+CREATE TABLE p (id INTEGER PRIMARY KEY);
+CREATE TABLE c (p REFERENCES p ON DELETE CASCADE DEFERRABLE INITIALLY DEFERRED);
+INSERT INTO p VALUES (1); INSERT INTO c VALUES (1);
+"""
+OFF, ON, REPLACE = ("PRAGMA foreign_keys = OFF", "PRAGMA main.foreign_keys('yes')", "REPLACE INTO p VALUES (1)")
+
+
+def test_pragmas_reach_the_node_and_all_connections(dbapi, node, connection, engine):
+    def on_engine(sql):
+        with engine.begin() as core:
+            core.exec_driver_sql(sql)
+
+    node.exec(FAMILY)
+    ways = [node.exec, node.query, connection.cursor().execute, lambda sql: rows(dbapi.connect(node, "test.db"), sql), on_engine]
+    for switch in ways:
+        for change in ways:
+            switch(OFF)
+            switch("PRAGMA case_sensitive_like = 1")
+            change(REPLACE)
+            change("DELETE FROM c WHERE 'a' LIKE 'A'")
+            assert rows(connection, "SELECT * FROM c") == [(1,)]
+            switch(ON)
+            switch("PRAGMA case_sensitive_like = 0")
+            change("DELETE FROM p WHERE 'a' LIKE 'A'")
+            assert rows(connection, "SELECT * FROM c") == []
+            node.exec("INSERT INTO p VALUES (1); INSERT INTO c VALUES (1)")
+    node.exec(f"BEGIN; {OFF}; COMMIT")
+    assert rows(connection, "PRAGMA foreign_keys") == [(1,)]
+    node.exec(OFF)
+    assert rows(dbapi.connect(node, "b.db"), "PRAGMA foreign_keys") == [(1,)]
+    node.stop()
+    node.start()
+    node.open_db("test.db")
+    for change in ways:
+        change(REPLACE)
+    assert rows(connection, "SELECT * FROM c") == [(1,)]
+
+
+def test_an_implicit_transaction_ignores_no_foreign_keys_pragma(node, engine):
+    node.exec(FAMILY)
+    with engine.connect() as core:
+        with pytest.raises(sa.exc.ProgrammingError, match="before the PRAGMA"):
+            core.exec_driver_sql(f"DELETE FROM t; {OFF}; {REPLACE}")
+        core.rollback()
+        for switch in (core.exec_driver_sql, node.exec):
+            core.exec_driver_sql("DELETE FROM t")
+            switch(OFF)
+            with pytest.raises(sa.exc.ProgrammingError, match="before the PRAGMA"):
+                core.exec_driver_sql(REPLACE)
+            core.commit()
+            core.exec_driver_sql(REPLACE)
+            switch(ON)
+            core.commit()
+            assert core.exec_driver_sql("PRAGMA foreign_keys").scalar() == 1
+    assert node.query("SELECT * FROM c") == [{"p": 1}]
+
+
+def test_the_rowid_of_another_session_is_refused(dbapi, node, connection):
+    last = "SELECT last_insert_rowid() AS id"
+    rows(connection, "INSERT INTO t VALUES (1)")
+    with pytest.raises(RuntimeError, match="lastrowid"):
+        node.query(last)
+    assert rows(connection, last) == [(1,)]
+    node.exec("INSERT INTO t VALUES (5); INSERT INTO t VALUES (last_insert_rowid())")
+    with pytest.raises(dbapi.ProgrammingError, match="lastrowid"):
+        rows(connection, last)
+    assert node.query(last) == [{"id": 3}]
+
+
+def test_a_failed_commit_of_the_node_ends_the_transaction(node, engine):
+    node.exec(FAMILY)
+    orphan = "BEGIN; INSERT INTO c VALUES (2)"
+    for fail in (lambda: (node.exec(orphan), node.commit()), lambda: node.exec(f"{orphan}; COMMIT")):
+        with pytest.raises(corrected().NodeError, match="FOREIGN KEY"):
+            fail()
+        with engine.begin() as core:
+            core.exec_driver_sql("INSERT INTO t SELECT count(*) FROM t")
+        node.rollback()
+    assert stored(node) == [0, 1]
+
+
+def test_abandoned_changes_are_reported(node, connection, engine, capsys):
+    def block(opened):
+        with opened() as core:
+            core.execute(INSERT)
+            yield
+
+    def reports():
+        return capsys.readouterr().err.count("never committed")
+
+    for opened in (engine.connect, engine.begin, lambda: orm.Session(engine)):
+        next(generator := block(opened))
+        generator.close()
+        assert reports() == 1
+        with pytest.raises(SystemExit), opened() as core:
+            core.execute(INSERT)
+            sys.exit(1)
+        assert reports() == 1
+    with pytest.raises(sa.exc.InvalidRequestError, match="AUTOCOMMIT"), engine.connect() as core:
+        core.execute(INSERT)
+        sys.exit(0)
+    reports()
+    rows(connection, "BEGIN; INSERT INTO t VALUES (1)")
+    connection.close()
+    assert reports() == 1
+    for end, expected in [(node.commit, 0), (lambda: None, 1)]:
+        node.begin()
+        with engine.begin() as core:
+            core.exec_driver_sql("DELETE FROM t")
+        end()
+        node.stop()
+        assert reports() == expected
+        node.start()
+
+
+def test_closing_after_half_a_script_raises(engine):
+    with pytest.raises(sa.exc.InvalidRequestError, match="AUTOCOMMIT"), engine.connect() as core:
+        with pytest.raises(sa.exc.ProgrammingError, match="UNIQUE"):
+            core.exec_driver_sql(f"{INSERT}; {INSERT}")
+
+
+def test_a_restart_revives_no_committed_transaction(node, connection):
+    for sql in ("BEGIN", "CREATE TABLE u (a)", "COMMIT"):
+        rows(connection, sql)
+    node.stop()
+    node.start()
+    assert rows(connection, "SELECT * FROM u") == []
+
+
+def test_many_line_ends_take_little_time(node):
+    start = time.thread_time()
+    node.exec("INSERT INTO t VALUES ('x" + "\n" * 16_000 + "')")
+    assert time.thread_time() - start < 1
+
+
+def test_a_change_beside_a_transaction_of_the_node_is_refused(dbapi, node, connection):
+    dbapi.connect(node, "b.db")
+    node.begin()
+    with pytest.raises(dbapi.ProgrammingError, match=r"open on 'b\.db'"):
+        rows(connection, "INSERT INTO t VALUES (1)")
+    node.rollback()
+    assert rows(connection, "SELECT * FROM t") == []
+
+
+def test_the_second_half_of_a_transaction_waits_for_a_rollback(dbapi, node, connection):
+    with pytest.raises(dbapi.ProgrammingError, match="UNIQUE"):
+        for sql in ("BEGIN", "INSERT OR ROLLBACK INTO t VALUES (1), (1)"):
+            rows(connection, sql)
+    with pytest.raises(dbapi.ProgrammingError, match="earlier error"):
+        rows(connection, "INSERT INTO t VALUES (2)")
+    for sql in ("ROLLBACK", "INSERT INTO t VALUES (3)"):
+        rows(connection, sql)
+    connection.commit()
+    assert stored(node) == [3]
+
+
+def test_a_script_may_begin_with_a_comment_and_a_pragma(node, connection):
+    rows(connection, f"-- schema\n{ON};\nINSERT INTO t VALUES (1)")
+    assert stored(node) == [1]
+
+
+def test_a_memoryview_is_a_blob(connection):
+    assert connection.cursor().execute("SELECT quote(?)", [memoryview(b"\0a")]).fetchall() == [("X'0061'",)]
+
+
+def test_the_corrections_and_the_library_select_the_same_database(node, monkeypatch):
+    module = sys.modules[type(node).__module__]
+    original, other = (module.make_string, threading.Thread(target=node.open_db, args=["b.db"]))
+
+    def overtaken(text):
+        if text == "test.db":
+            other.start()
+            other.join(0.3)  # times out if the calls exclude each other
+        return original(text)
+
+    monkeypatch.setattr(module, "make_string", overtaken)
+    node.open_db("test.db")
+    other.join()
+    assert (node._corrections.database, node.query("SELECT name FROM sqlite_master")) == ("b.db", [])
+
+
 PROGRAM = """
 import sys, threading, dqlitepy.sqlalchemy, sqlalchemy
 assert "libdqlitepy" not in sys.modules
@@ -263,6 +447,14 @@ core.exec_driver_sql("INSERT INTO t VALUES (1)")
 print(len(node.query("SELECT * FROM t")))
 threading.Thread(target=lambda kept: threading.Event().wait(), args=[core], daemon=True).start()
 """
+
+
+def test_a_transaction_of_the_node_is_reported_at_exit(address, tmp_path):
+    copy_dqlitepy(tmp_path / "site/dqlitepy")
+    program = PROGRAM.replace('core.exec_driver_sql("INSERT', 'node.begin(); core.exec_driver_sql("INSERT')
+    variables = {"PYTHONPATH": f"{tmp_path}/site:{os.environ['PYTHONPATH']}"}
+    code, _, err = support.run_python(program, address, tmp_path / "data", variables=variables)
+    assert (code, err.count("node.commit()")) == (0, 1), err
 
 
 @pytest.mark.parametrize("is_other_release", [False, True])

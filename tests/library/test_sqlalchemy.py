@@ -1,5 +1,8 @@
 """The SQLAlchemy dialect of dqlitepy. Its own Python leaves out: rollback (does nothing), reflection of keys and indexes,
-conversion of LargeBinary and DateTime, and an ORM get() that finds nothing (an empty result has no columns)."""
+conversion of LargeBinary and DateTime, and an ORM get() that finds nothing (an empty result has no columns).
+
+These cases deliberately run without the wheel's corrections, as for a user of the bare library. So each statement commits
+alone, and three of them never call commit(). test_corrections.py covers the corrected dialect."""
 
 import pytest
 import sqlalchemy as sa

@@ -229,6 +229,7 @@ def test_what_else_changes_with_the_driver(theirs, ours):
 
 PAGE = (support.ROOT / "docs/using/dqlitepy.md").read_text()
 ZONE = timezone(timedelta(hours=2))
+ZONES = [ZONE, timezone(-timedelta(hours=5.5)), timezone.utc]
 MOMENTS = [datetime(2024, 1, 2, 3, 4, 5), datetime(2024, 1, 2, 3, 4, 5, 600), datetime(999, 1, 1)]
 TIMES = [moment.time() for moment in MOMENTS]
 VALUES = {
@@ -244,7 +245,7 @@ VALUES = {
     (sa.DateTime, sa.DATETIME, sa.TIMESTAMP): MOMENTS,
     (sa.Time, sa.TIME): TIMES,
     (sa.Interval,): [timedelta(0), timedelta(-1, 5), timedelta(3, 4, 5)],
-    (sa.DateTime(timezone=True),): [*(moment.replace(tzinfo=ZONE) for moment in MOMENTS), MOMENTS[0]],
+    (sa.DateTime(timezone=True),): [*(moment.replace(tzinfo=zone) for moment in MOMENTS for zone in ZONES), MOMENTS[0]],
     (sa.Time(timezone=True),): [*(each.replace(tzinfo=ZONE) for each in TIMES), time(1)],
 }
 # dqlitepy's dialect cannot store these, so there is nothing to move.
@@ -263,7 +264,8 @@ def test_the_recipe_finds_and_keeps_values_of_all_types(node):
     kinds = {sa.types.to_instance(kind): values for group, values in VALUES.items() for kind in group}
     exported = {it for it in vars(sa).values() if isinstance(it, type) and issubclass(it, sa.types.TypeEngine)}
     assert exported - set(map(type, kinds)) - {sa.TypeDecorator, getattr(sa, "NumericCommon", None)} == UNSTORABLE
-    conversion, sample = re.search(r"run `(UPDATE .*?)`", PAGE)[1], {}
+    *of_moments, of_dates, of_utc, of_zones = re.findall(r"`(UPDATE t .*?)`", PAGE, re.DOTALL)
+    sample = {}
     exec(re.search(r"from sqlalchemy import String.*?(?=```)", PAGE, re.DOTALL)[0], sample)
     register_dqlite_node(node)
     for kind, values in kinds.items():
@@ -272,10 +274,19 @@ def test_the_recipe_finds_and_keeps_values_of_all_types(node):
         for value in [*values, None]:
             run("dqlite", table(kind).insert().values(a=value))
         has_zone = getattr(kind, "timezone", False)
-        if not has_zone and isinstance(kind, sa.DateTime | sa.Time | sa.Interval):
-            node.exec(conversion)
+        # A copy of a value without a zone returns with a Z, which a column with zones can only take for UTC.
+        copied = [value for value in values if isinstance(value, date | time) and (not has_zone or value.tzinfo)]
+        for value in copied:
+            [read] = run("dqlite", table(kind).select().where(sa.column("a", kind) == value))
+            run("dqlite", table(kind).insert().values(a=read))
+        if has_zone:
+            node.exec(f"{of_utc}; {of_zones}")
+        elif isinstance(kind, sa.Date):
+            node.exec(of_dates)
+        elif isinstance(kind, sa.DateTime | sa.Time | sa.Interval):
+            node.exec(";".join(of_moments))
         moved = table(sample["Zoned"](type(values[0])) if has_zone else kind)
         for value in values:
             run("libdqlitepy", moved.insert().values(a=value))
             found = run("libdqlitepy", moved.select().where(moved.c.a == value))
-            assert found == [value] * 2 and (not has_zone or str(found[0]) == str(value)), kind
+            assert found == [value] * (2 + (value in copied)) and (not has_zone or str(found[0]) == str(value)), kind

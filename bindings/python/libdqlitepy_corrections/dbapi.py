@@ -10,6 +10,7 @@ from typing import Any
 from libdqlitepy_corrections import node as node_corrections
 from libdqlitepy_corrections.node import NodeTransaction, Rows
 from libdqlitepy_corrections.session import Session
+from libdqlitepy_corrections.settings import FOREIGN_KEYS, OF_CONNECTIONS, foreign_keys
 from libdqlitepy_corrections.sql import Sql, parse
 
 UNDONE = "an earlier error has ended the transaction: call rollback(), and repeat it"
@@ -20,6 +21,8 @@ class Connection:
 
     _dbapi: Any
     _check_closed: Any
+    cursor: Any
+    _foreign_keys: int | None = None
 
     def __init__(self, node: Any, database: str) -> None:
         self.node, self.database, self._closed = node, database, False
@@ -28,6 +31,8 @@ class Connection:
         """Whether an error has ended the transaction, so that commit() must not report a success."""
         self._is_failure_known = False
         """Whether commit() has reported that. The next statement then starts afresh."""
+        self._is_implicit = False
+        """Whether the dialect has begun the session's transaction. Uncorrected dqlitepy would have none."""
         try:
             state = node._corrections
             # The Node's own calls follow the latest connection, except out of a transaction.
@@ -54,10 +59,7 @@ class Connection:
             try:
                 self._run(parse("COMMIT"), "COMMIT")
             except Exception as error:
-                # Later statements would join the open transaction, and be lost with it.
-                with contextlib.suppress(self._dbapi.Error):
-                    self._roll_back()
-                self._has_failed = self._is_failure_known = True
+                self._has_failed = self._is_failure_known = True  # the session or the Node has rolled back
                 raise self._dbapi.OperationalError(f"Failed to commit transaction: {error}") from error
 
     def rollback(self) -> None:
@@ -72,6 +74,7 @@ class Connection:
         """Rolls back this connection's own transaction, and closes the connection."""
         with self._lock:
             self._closed = True
+            self._session.report_changes()
             self._session.close()
 
     def __exit__(self, kind: object, *_: object) -> None:
@@ -107,7 +110,17 @@ class Connection:
             was_inside = target.is_inside()
             names: list[str] | None = None
             rows: Rows = []
+            if self._has_failed and not was_inside and sql.verbs == ["ROLLBACK"]:
+                self._has_failed = self._is_failure_known = False
+                return None, [], 0, 0
+            is_own = target is self._session
+            self._is_implicit &= is_own and was_inside
+            if is_own:
+                self._prepare(sql, is_inside=was_inside)
             try:
+                # A lost transaction would refuse the PRAGMAs, and so could never be rolled back.
+                if is_own and not (was_inside and sql.controls_transaction):
+                    self._session.apply_shared()
                 if sql.is_query:
                     names, rows = target.query(text)
                     has_inserted = rows and sql.verbs[0] in ("INSERT", "REPLACE")
@@ -115,16 +128,63 @@ class Connection:
                 else:
                     rowid, count = target.exec(text)
             except BaseException:
+                if is_own and was_inside and sql.verbs in (["COMMIT"], ["END"]):
+                    # Later statements would join the open transaction, and be lost with it.
+                    with contextlib.suppress(self._dbapi.Error):
+                        self._roll_back()
+                    self._has_failed = self._is_failure_known = True
+                    raise
                 if was_inside and not target.is_inside():
                     self._has_failed, self._is_failure_known, self._session.has_changes = True, False, False
+                if is_own and sql.changes and len(sql.verbs) > 1 and target.is_inside():
+                    self._session.has_changes = True  # of the script's earlier statements
+                if is_own and foreign_keys(sql):
+                    with contextlib.suppress(Exception):  # a script may have got that far
+                        self._session.shared.publish_foreign_keys(self._session.foreign_keys())
                 raise
             finally:
-                if target is self._session and not {"PRAGMA", "CREATE", "DROP", "ATTACH", "DETACH"}.isdisjoint(sql.verbs):
+                if is_own and not {"PRAGMA", "CREATE", "DROP", "ATTACH", "DETACH"}.isdisjoint(sql.verbs):
                     self._session.save_settings()
             self._session.has_changes = (self._session.has_changes or sql.changes) and self._session.is_inside()
-            if self._is_failure_known or sql.verbs[:1] == ["BEGIN"]:
+            if self._is_failure_known or was_inside or sql.verbs[:1] == ["BEGIN"]:
                 self._has_failed = self._is_failure_known = False
+            if is_own:
+                self._publish(sql)
             return names, rows, rowid, count
+
+    def _prepare(self, sql: Sql, *, is_inside: bool) -> None:
+        """Refuses a statement of the connection's own session that would silently differ from what the program expects."""
+        self.node._corrections.check_rowid(sql, self.database, self._session)
+        if sql.changes:
+            if self._has_failed and not (is_inside or self._is_failure_known or sql.verbs[0] == "BEGIN"):
+                raise RuntimeError(UNDONE)
+            self._of_node.check_none_elsewhere()
+        if self._is_implicit and (sql.changes or "DROP" in sql.verbs or "ALTER" in sql.verbs):
+            shared = self._session.shared.values.get(FOREIGN_KEYS)
+            wanted = {*foreign_keys(sql), *([] if shared is None else [int(shared)])}
+            if wanted and wanted != {self._implicit_foreign_keys()}:
+                raise RuntimeError(
+                    "PRAGMA foreign_keys has no effect inside the transaction that SQLAlchemy's first change has begun: "
+                    'call commit() before the PRAGMA, or pass isolation_level="AUTOCOMMIT" to create_engine'
+                )
+
+    def _implicit_foreign_keys(self) -> int:
+        if self._foreign_keys is None:
+            self._foreign_keys = self._session.foreign_keys()
+        return self._foreign_keys
+
+    def _begin_implicitly(self) -> None:
+        with self._lock:
+            self.cursor().execute("BEGIN IMMEDIATE")
+            self._is_implicit, self._foreign_keys = True, None
+
+    def _publish(self, sql: Sql) -> None:
+        if sql.inserts:
+            self.node._corrections.note_insert(self.database, self._session)
+        self._session.shared.publish(sql, OF_CONNECTIONS)
+        if values := foreign_keys(sql):
+            # SQLite has ignored the value in an implicit transaction. It takes effect after that.
+            self._session.shared.publish_foreign_keys(values[-1] if self._is_implicit else self._session.foreign_keys())
 
 
 class Cursor:
@@ -148,7 +208,9 @@ class Cursor:
         try:
             sql = parse(operation)
             # dqlitepy still writes each literal, so that values are stored as before.
-            text = sql.paste([self._bind_parameters("?", [value]) for value in parameters or ()])
+            # Of a memoryview it would store only the address.
+            values = [bytes(value) if isinstance(value, memoryview) else value for value in parameters or ()]
+            text = sql.paste([self._bind_parameters("?", [value]) for value in values])
             names, rows, rowid, self._rowcount = self.connection._run(sql, text)
         except Exception as error:
             raise self._dbapi.ProgrammingError(f"Failed to execute SQL: {error}") from error

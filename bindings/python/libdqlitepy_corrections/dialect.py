@@ -47,7 +47,9 @@ class Dialect:
     def do_rollback(self, dbapi_connection: Any) -> None:
         connection = _unwrapped(dbapi_connection)
         changed_by = vars(connection).pop("_changed_by", None)
-        if changed_by and changed_by() is None:  # the pool takes back a collected Connection or Session
+        is_collected = changed_by and changed_by() is None  # the pool takes back a collected Connection or Session
+        # These two exceptions leave a block without a failure, so nothing else tells the user.
+        if is_collected or isinstance(sys.exc_info()[1], SystemExit | GeneratorExit):
             connection._session.report_changes()
         connection._has_failed = False
         if connection._session.is_inside():
@@ -82,7 +84,7 @@ class Dialect:
             if connection._has_failed:
                 # The second half of a transaction must not begin a new one.
                 raise connection._dbapi.OperationalError(UNDONE)
-            cursor.execute("BEGIN IMMEDIATE")
+            connection._begin_implicitly()
 
 
 def correct(module: Any) -> None:
@@ -107,7 +109,8 @@ def _close(reference: Any, older: BaseException | None) -> None:
     # A Session has rolled back by now.
     has_changes = core.in_transaction() and not core.invalidated and _unwrapped(core.connection)._session.has_changes
     type(core).close(core)
-    if has_changes and sys.exc_info()[1] in (None, older):
+    error = sys.exc_info()[1]
+    if has_changes and (error in (None, older) or (isinstance(error, SystemExit) and not error.code)):
         raise InvalidRequestError(
             "this Connection was closed with uncommitted changes, which are now rolled back. Call commit() or use "
             'engine.begin(), or pass isolation_level="AUTOCOMMIT" to create_engine to commit each statement'

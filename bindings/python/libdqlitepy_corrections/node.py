@@ -2,22 +2,30 @@
 
 from __future__ import annotations
 
+import atexit
 import contextlib
 import functools
 import importlib
 import json
 import re
+import sys
 import threading
+import weakref
 from types import SimpleNamespace
 from typing import Any
 
-from libdqlitepy_corrections.sql import parse
+from libdqlitepy_corrections.settings import OF_NODE, Settings, foreign_keys
+from libdqlitepy_corrections.sql import Sql, parse
 
 Rows = list[tuple[Any, ...]]
 
 _SQL_ERRORS = 1000  # DQLITEPY_SQL
-# Spares most texts the parser.
-_MAY_CONTROL = re.compile(r"(?:\A|[;/\n\ufeff])\s*(?:BEGIN|COMMIT|END|ROLLBACK|SAVEPOINT|RELEASE)\b", re.IGNORECASE)
+# These spare most texts the parser. The blanks exclude line ends, or a run of those would take quadratic time.
+_START = r"(?:\A|[;/)\n\ufeff])[^\S\n]*"
+_MAY_MATTER = re.compile(rf"{_START}(?:BEGIN|COMMIT|END|ROLLBACK|SAVEPOINT|RELEASE|PRAGMA)\b|LAST_INSERT_ROWID", re.IGNORECASE)
+_MAY_INSERT = re.compile(rf"{_START}(?:INSERT|REPLACE)\s+(?:INTO|OR)\b", re.IGNORECASE)
+_MAY_CHANGE = re.compile(rf"{_START}(?:INSERT|REPLACE|UPDATE|DELETE)\b", re.IGNORECASE)
+_NO_SQL = parse("")
 _DECLARATIONS = """
 typedef struct { int type; int64_t integer; double real; const char *data; uint64_t size; } dqlitepy_value;
 int dqlitepy_node_query_exact(dqlitepy_handle, const char *, char **);
@@ -39,17 +47,66 @@ int dqlitepy_rows_close(dqlitepy_handle);
 class State:
     """What the corrections know about a Node. They keep it in its attribute `_corrections`."""
 
-    def __init__(self, module: Any, busy_timeout_ms: int | None) -> None:
+    def __init__(self, module: Any, originals: tuple[Any, Any], busy_timeout_ms: int | None) -> None:
+        self.originals = originals
+        """dqlitepy's own Node.exec and Node.query."""
         self.ffi, self._module, self.busy_timeout_ms = module.ffi, module, busy_timeout_ms
         self.starts = 0
         self.database: str | None = None
         self.transactions: dict[str | None, tuple[threading.Thread, int]] = {}
         """For each database with a transaction of the Node: the thread that has begun it, and `starts` at that time."""
+        self.changed: set[str | None] = set()
+        """The databases in which that transaction has changes."""
+        self.rolled_back: set[str | None] = set()
+        """The databases in which a failed COMMIT was rolled back. The program's own ROLLBACK may still follow."""
+        self.selection = threading.Lock()
+        """Keeps `database` equal to the library's choice."""
+        self.pragmas: dict[str | None, dict[str, str]] = {}
+        self.settings = Settings({})
+        self._inserters = threading.local()
+        _states.add(self)
+
+    def settings_of(self, database: str | None) -> Settings:
+        """Returns the settings for a session that has none of them yet."""
+        return Settings(self.pragmas.setdefault(database, {}))
+
+    def note_insert(self, database: str | None, session: object) -> None:
+        vars(self._inserters)[str(database)] = weakref.ref(session)
+
+    def check_rowid(self, sql: Sql, database: str | None, session: object) -> None:
+        """Refuses to return an older row's id, where uncorrected dqlitepy has returned that of this thread's last row."""
+        if sql.needs_rowid and (inserter := vars(self._inserters).get(str(database))) and inserter() is not session:
+            raise RuntimeError(
+                "last_insert_rowid() cannot see an INSERT of another connection or the node: use cursor.lastrowid"
+            )
+
+    def report_changes(self) -> None:
+        """Tells the user about transactions of the Node that nobody will commit."""
+        while self.changed:
+            report_loss(self.changed.pop(), "Call node.commit() after node.begin()")
+
+    def __del__(self) -> None:
+        self.report_changes()
 
     def check(self, node: Any, code: int, function: str) -> None:
         """Raises dqlitepy's own error for a failed call of this thread."""
         if code:
             self._module.handle_c_errors(node._lib, code, function, node_id=node.id, node_address=node.address)
+
+
+_states: weakref.WeakSet[State] = weakref.WeakSet()
+
+
+@atexit.register
+def _report_at_exit() -> None:
+    for state in list(_states):
+        state.report_changes()
+
+
+def report_loss(database: str | None, remedy: str) -> None:
+    if sys.stderr:
+        loss = f"changes to the database {database!r} are lost, because they were never committed"
+        sys.stderr.write(f"libdqlitepy: {loss}. {remedy}\n")
 
 
 class NodeTransaction:
@@ -61,6 +118,15 @@ class NodeTransaction:
     def is_inside(self) -> bool:
         begun = self._state.transactions.get(self._database)
         return begun is not None and begun[0] is threading.current_thread()
+
+    def check_none_elsewhere(self) -> None:
+        """Refuses a change that the program expects node.rollback() to undo."""
+        for database, begun in self._state.transactions.copy().items():
+            if database != self._database and begun == (threading.current_thread(), self._state.starts):
+                raise RuntimeError(
+                    f"this thread's node.begin() is open on {database!r}: "
+                    f"end it, or call node.open_db({self._database!r}) before it"
+                )
 
     def exec(self, sql: str) -> tuple[int, int]:
         with self._node._lock:
@@ -97,13 +163,13 @@ def correct(node_class: Any) -> None:
     module = importlib.import_module(node_class.__module__)
     module.ffi.cdef(_DECLARATIONS)
     create, start, open_db = node_class.__init__, node_class.start, node_class.open_db
-    run, query = node_class.exec, node_class.query
+    run, query, stop = node_class.exec, node_class.query, node_class.stop
 
     def replaces(original: Any) -> Any:
         return lambda function: setattr(node_class, original.__name__, functools.wraps(original)(function))
 
     def noting_creation(node: Any, *arguments: Any, **options: Any) -> None:
-        node._corrections = State(module, options.get("busy_timeout_ms"))
+        node._corrections = State(module, (run, query), options.get("busy_timeout_ms"))
         create(node, *arguments, **options)
 
     def noting_start(node: Any) -> None:
@@ -111,58 +177,108 @@ def correct(node_class: Any) -> None:
             start(node)
             node._corrections.starts += 1
 
+    def noting_stop(node: Any) -> None:
+        with node._lock:
+            stop(node)
+            node._corrections.report_changes()
+
     def noting_database(node: Any, db_name: str = "db.sqlite") -> None:
         state = node._corrections
-        if db_name == state.database and db_name not in state.transactions:
-            open_db(_without_lock(node), db_name)
-            return
-        with node._lock:
+        with state.selection:
+            if db_name == state.database and db_name not in state.transactions:
+                open_db(_without_lock(node), db_name)
+                return
+        with node._lock, state.selection:
             open_db(node, db_name)
-            state.database = db_name
+            state.database, state.settings = db_name, state.settings_of(db_name)
             # A restart has ended the transaction. Until this call, the library has refused the statements that belonged to it.
             if (begun := state.transactions.get(db_name)) and begun[1] != state.starts:
                 del state.transactions[db_name]
 
     def noting_exec(node: Any, sql: str) -> Any:
-        return _note_transaction_after(run, node, sql)
+        return _follow(run, node, sql)
 
     def noting_query(node: Any, sql: str) -> Any:
         if node._lock.acquire(blocking=False):
             try:
-                return _note_transaction_after(query, node, sql)
+                return _follow(query, node, sql)
             finally:
                 node._lock.release()
         # The lock's owner may be waiting for a connection's transaction. The library runs a read beside that call.
-        if parse(sql.partition("\0")[0]).only_reads:
+        if (parsed := parse(sql.partition("\0")[0])).only_reads and not parsed.needs_rowid:
             return query(_without_lock(node), sql)
-        return _note_transaction_after(query, node, sql)
+        return _follow(query, node, sql)
 
     replaces(create)(noting_creation)
     replaces(start)(noting_start)
+    replaces(stop)(noting_stop)
     replaces(open_db)(noting_database)
     replaces(run)(noting_exec)
     replaces(query)(noting_query)
 
 
-def _note_transaction_after(call: Any, node: Any, sql: str) -> Any:
+def _follow(call: Any, node: Any, sql: str) -> Any:
+    """Runs dqlitepy's exec or query with the shared PRAGMAs, and notes what the statement has changed."""
+    state: State = node._corrections
+    run, query = state.originals
+
+    def publish_foreign_keys() -> None:
+        if foreign_keys(parsed):
+            state.settings.publish_foreign_keys(query(node, "PRAGMA foreign_keys")[0]["foreign_keys"])
+
     with node._lock:
-        parsed = parse(sql.partition("\0")[0]) if _MAY_CONTROL.search(sql) else None
-        verbs = parsed.verbs if parsed and parsed.controls_transaction else []
+        parsed = parse(sql.partition("\0")[0]) if _MAY_MATTER.search(sql) else _NO_SQL
+        state.check_rowid(parsed, state.database, state)
+        if state.database in state.rolled_back:
+            state.rolled_back.remove(state.database)
+            if parsed.verbs == ["ROLLBACK"]:
+                return (0, 0) if call is run else []
+        if state.database not in state.transactions:
+            state.settings.apply(functools.partial(run, node), state.starts, is_inside=False)
         try:
-            result = call(node, sql)
-        except BaseException as error:
-            had_transaction = node._corrections.database in node._corrections.transactions
-            is_script = parsed is not None and len(parsed.verbs) > 1
-            if (verbs and is_script) or (had_transaction and getattr(error, "code", 0) >= _SQL_ERRORS):
-                _ask(node)
-            if verbs and not had_transaction and "no transaction is active" in str(error):
-                error.add_note("A transaction that a connection has begun ends by that connection's commit() or rollback().")
+            result = _note_transaction_after(call, node, sql, parsed)
+        except Exception:
+            with contextlib.suppress(Exception):
+                publish_foreign_keys()  # a script may have got that far
             raise
-        if verbs in (["BEGIN"], ["COMMIT"], ["END"], ["ROLLBACK"]):
-            _note(node._corrections, is_inside=verbs == ["BEGIN"])
-        elif verbs:
-            _ask(node)
+        if _MAY_INSERT.search(sql):
+            state.note_insert(state.database, state)
+        if state.database in state.transactions and _MAY_CHANGE.search(sql):
+            state.changed.add(state.database)
+        state.settings.publish(parsed, OF_NODE)
+        publish_foreign_keys()
         return result
+
+
+def _note_transaction_after(call: Any, node: Any, sql: str, parsed: Sql) -> Any:
+    state: State = node._corrections
+    verbs = parsed.verbs if parsed.controls_transaction else []
+    had_transaction = state.database in state.transactions
+    try:
+        result = call(node, sql)
+    except BaseException as error:
+        if len(verbs) > 1 or (had_transaction and getattr(error, "code", 0) >= _SQL_ERRORS):
+            _ask(node)
+        # Later statements would join the open transaction, and be lost with it. A script's transaction is its own.
+        should_have_ended = not {"COMMIT", "END"}.isdisjoint(verbs) and (len(verbs) == 1 or not had_transaction)
+        if should_have_ended and state.database in state.transactions and _try(node, b"ROLLBACK") == 0:
+            _note(state, is_inside=False)
+            state.rolled_back.add(state.database)
+            error.add_note("The transaction is rolled back.")
+        if verbs and not had_transaction and "no transaction is active" in str(error):
+            # A note would be missing from str(error).
+            error.args = (f"{error}. End a connection's transaction with that connection's commit() or rollback()",)
+        raise
+    if verbs in (["BEGIN"], ["COMMIT"], ["END"], ["ROLLBACK"]):
+        _note(state, is_inside=verbs == ["BEGIN"])
+    elif verbs:
+        _ask(node)
+    return result
+
+
+def _try(node: Any, sql: bytes) -> int:
+    null = node._corrections.ffi.NULL
+    return int(node._lib.dqlitepy_node_exec(node._handle, sql, null, null))
 
 
 def _without_lock(node: Any) -> Any:
@@ -175,11 +291,11 @@ def _note(state: State, *, is_inside: bool) -> None:
         state.transactions.setdefault(state.database, (threading.current_thread(), state.starts))
     else:
         state.transactions.pop(state.database, None)
+        state.changed.discard(state.database)
 
 
 def _ask(node: Any) -> None:
     """Finds out whether a script or a failure has left a transaction, in which BEGIN fails. Other errors prove nothing."""
-    null = node._corrections.ffi.NULL
-    code = node._lib.dqlitepy_node_exec(node._handle, b"BEGIN; ROLLBACK", null, null)
+    code = _try(node, b"BEGIN; ROLLBACK")
     if code in (0, _SQL_ERRORS + 1):
         _note(node._corrections, is_inside=code != 0)

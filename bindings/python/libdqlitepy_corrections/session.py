@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import atexit
-import sys
 import weakref
 from typing import Any
 
 from libdqlitepy_corrections import times
-from libdqlitepy_corrections.node import Rows, State
+from libdqlitepy_corrections.node import Rows, State, report_loss
 
 # From dqlitepy.h.
 _ROW, _DONE = 200, 201
@@ -32,6 +31,7 @@ class Session:
         self._starts = 0
         self._settings: bytes | None = b""
         """The PRAGMAs for the session that follows a restart of the node. None if that session would lack something."""
+        self.shared = self._state.settings_of(database)
         _sessions.add(self)
 
     def is_inside(self) -> bool:
@@ -53,6 +53,14 @@ class Session:
             if rows[0]:
                 self._lib.dqlitepy_rows_close(rows[0])
 
+    def apply_shared(self) -> None:
+        """Runs the PRAGMAs that the Node or another connection has set."""
+        self._connected()
+        self.shared.apply(self.exec, self._starts, is_inside=self.is_inside())
+
+    def foreign_keys(self) -> int:
+        return int(self.query("PRAGMA foreign_keys")[1][0][0])
+
     def save_settings(self) -> None:
         """Has to follow each statement that may have changed them, because a stopped node's session cannot tell."""
         flags, saved = self._ffi.new("int *"), self._ffi.new("char **")
@@ -72,16 +80,14 @@ class Session:
         """Rolls back. The next statement opens another session."""
         handle, self._handle, self.has_changes = self._handle, 0, False
         if handle:
+            self.shared = self._state.settings_of(self._database)
             self._lib.dqlitepy_session_close(handle)
 
     def report_changes(self) -> None:
         """Tells the user if a transaction that nobody will commit has changes."""
-        if self.has_changes and self.is_inside() and sys.stderr:
+        if self.has_changes and self.is_inside():
             self.has_changes = False
-            sys.stderr.write(
-                f"libdqlitepy: changes to the database {self._database!r} are lost, because they were never committed. "
-                'Call commit(), or give SQLAlchemy\'s engine isolation_level="AUTOCOMMIT"\n'
-            )
+            report_loss(self._database, 'Call commit(), or give SQLAlchemy\'s engine isolation_level="AUTOCOMMIT"')
 
     def __del__(self) -> None:
         try:
@@ -103,6 +109,8 @@ class Session:
                     self._check(self._lib.dqlitepy_session_set_busy_timeout(self._handle, int(self._state.busy_timeout_ms)))
                 if self._settings:
                     self._check(self._lib.dqlitepy_session_resume(self._handle, self._settings))
+                if self.is_inside():  # the settings were saved during a transaction that has ended since
+                    self.exec("ROLLBACK")
             except BaseException:
                 self.close()
                 raise

@@ -18,7 +18,8 @@ _TOKEN = re.compile(
 _STICKY = re.compile(rf"{_LETTER}|[-+.'?:@#]", re.ASCII)
 _PLAIN = re.compile(r"NULL|-?\d+(?:\.\d*)?(?:e[-+]?\d+)?|X'[0-9a-f]*'", re.ASCII | re.IGNORECASE)
 _TRIGGER = re.compile(r"(?:EXPLAIN (?:QUERY PLAN )?)?CREATE (?:TEMP |TEMPORARY )?TRIGGER ")
-_CHANGES = frozenset(("INSERT", "REPLACE", "UPDATE", "DELETE"))
+_INSERTS = frozenset(("INSERT", "REPLACE"))
+_CHANGES = _INSERTS | {"UPDATE", "DELETE"}
 _READS = frozenset(("SELECT", "VALUES"))
 _CONTROLS = frozenset(("BEGIN", "COMMIT", "END", "ROLLBACK", "SAVEPOINT", "RELEASE"))
 _LONGEST_CACHED = 10_000
@@ -39,10 +40,16 @@ class Sql:
         """The word that says what each statement does. It is "TO" for ROLLBACK TO, which ends no transaction."""
         self.changes = not _CHANGES.isdisjoint(self.verbs)
         self.controls_transaction = not _CONTROLS.isdisjoint(self.verbs)
+        self.inserts = not _INSERTS.isdisjoint(self.verbs)
+        self.pragmas = [pair for words in statements if (pair := _assignment(words))]
+        """The name and the value of each PRAGMA that has one, in capitals."""
+        self.needs_rowid = _needs_rowid(statements)
+        """Whether the text calls last_insert_rowid() before it has inserted anything."""
         self.only_reads = len(statements) == 1 and self.verbs[0] in _READS
         self.is_query = bool(statements) and (
             # The library refuses a script that begins like this, and so no rows are discarded silently.
-            statements[0][0] in ("SELECT", "PRAGMA")
+            # dqlitepy runs such a script if a comment precedes it.
+            (statements[0][0] in ("SELECT", "PRAGMA") and (len(statements) == 1 or not text[: tokens[0].start()].strip()))
             or (len(statements) == 1 and (self.only_reads or self.verbs == ["EXPLAIN"]))
             or (len(statements) == 1 and self.changes and "RETURNING" in statements[0])
         )
@@ -104,6 +111,24 @@ def _placeholders(words: list[str]) -> list[str]:
     if words[0] == "EXPLAIN" or words[:2] == ["CREATE", "VIRTUAL"]:
         return []
     return [word for word in words if word[0] in "?$" or (word[0] in ":@#" and len(word) > 1)]
+
+
+def _assignment(words: list[str]) -> tuple[str, str] | None:
+    if words[0] != "PRAGMA":
+        return None
+    rest = words[3:] if words[2:3] == ["."] else words[1:]
+    if len(rest) < 3 or rest[1] not in ("=", "("):
+        return None
+    return rest[0].strip("'\"`[]"), "".join(word for word in rest[2:] if word not in ("=", ")"))
+
+
+def _needs_rowid(statements: list[list[str]]) -> bool:
+    for words in statements:
+        if (verb := _verb(words)) in _READS | _CHANGES and ("LAST_INSERT_ROWID", "(") in pairwise(words):
+            return True
+        if verb in _INSERTS:
+            break
+    return False
 
 
 def _verb(words: list[str]) -> str:
