@@ -43,7 +43,7 @@ class Bank:
         kinds = [self.on_connection, self.on_connection, self.on_engine, self.joined, self.on_node, self.alone, self.read]
         kinds += [self.ended_by_node, self.ended_by_sql]
         for step in range(STEPS):
-            key, kind, database = (f"{seed}-{step}", rng.choice(kinds), rng.choice(DATABASES))
+            key, kind, database = f"{seed}-{step}", rng.choice(kinds), rng.choice(DATABASES)
             if step == STEPS // 2:
                 halfway(connections["main.db"], key + "-lost")
             try:
