@@ -119,7 +119,8 @@ async def tasks():
     async def functions_of(held):
         return [(await held.connect()).execute] * 2
 
-    await run_with_tasks((await aio.connect(**PLACE)).hold_lease(**LEASE), functions_of)
+    # Each command is a task of its own, so the transaction must not belong to one.
+    await run_with_tasks((await aio.connect(**PLACE, check_same_thread=False)).hold_lease(**LEASE), functions_of)
 
 
 def engine():

@@ -248,7 +248,9 @@ def test_with_faults_cold_pages_and_concurrent_writers(tmp_path, mode, seed):
     with ExitStack() as stack:
         cluster = stack.enter_context(stored(tmp_path / "three", [mode] * 3, faulty_disk(tmp_path), snapshot_params=[8, 8, 0]))
         threads = stack.enter_context(ThreadPoolExecutor(10))
-        pairs = [stack.enter_context(closing(Pair(lambda it=it: cluster.connect(it, timeout=60), dice))) for it in "ab"]
+        # `interrupt` continues a transaction in another thread.
+        options = {"timeout": 60, "check_same_thread": False}
+        pairs = [stack.enter_context(closing(Pair(lambda it=it: cluster.connect(it, **options), dice))) for it in "ab"]
         for node in cluster.nodes:
             node.fault("is-cold").touch()
         faults = [

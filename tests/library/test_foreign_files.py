@@ -70,6 +70,8 @@ def test_a_member_joins_with_the_remains_of_an_attempt(tmp_path, join):
         member = cluster[2]
         member.dir.mkdir(exist_ok=True)
         (member.dir / "join").write_text(join)
+        # No node founds a cluster while it sees a host whose join was interrupted.
+        cluster[1].start()
         cluster.start().settle()
         member.kill()
         # All of a member's other files pass too.

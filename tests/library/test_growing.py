@@ -8,7 +8,7 @@ from support import wire
 ALONE = """
 import sys
 from dqlitepy import Node
-node = Node(sys.argv[1], sys.argv[2], node_id=int(sys.argv[3]))
+node = Node(sys.argv[1], sys.argv[2], node_id=int(sys.argv[3]), cluster=sys.argv[4:] or None)
 node.start()
 print("started", flush=True)
 for line in sys.stdin:
@@ -22,9 +22,9 @@ def program(tmp_path):
     """Starts a program with a node; it ends with the test."""
     started = []
 
-    def start(number):
-        address = support.free_address()
-        started.append(support.python(ALONE, address, tmp_path / str(number), number))
+    def start(number, *cluster, address=None):
+        address = address or support.free_address()
+        started.append(support.python(ALONE, address, tmp_path / str(number), number, *cluster))
         assert started[-1].stdout.readline() == "started\n"
         return started[-1], address
 
@@ -51,12 +51,18 @@ def test_three_programs(node, program):
     assert [member.role for member in client.cluster()] == [0, 0, 0]
 
 
-def test_a_client_that_does_not_ask_the_node(node, program):
-    """go-dqlite's clients tell only the leader, and the node learns of it when the leader connects."""
+def test_a_client_that_does_not_ask_the_node(node, program, tmp_path):
+    """go-dqlite's clients tell only the leader. The node may belong to another project, so it joins only with a list."""
     process, address = program(2)
     with wire.Wire(node.address) as go:
         go.call(wire.ADD, wire.word(2) + wire.text(address), wire.EMPTY)
-        go.call(wire.ASSIGN, wire.word(2) + wire.word(0), wire.EMPTY)
+    refusal = tmp_path / "2/replaced"
+    support.wait_until(refusal.exists, 60)
+    assert "start it with the setting `cluster`" in refusal.read_text()
+    process.kill()
+    process.wait()
+    refusal.parent.rename(tmp_path / "renamed")
+    process, _ = program(2, node.address, address=address)
     assert [member.role for member in Client([node.address]).cluster()] == [0, 0]
     node.exec("CREATE TABLE t (a)")
     assert ask(process, "SELECT count(*) AS n FROM t") == "[{'n': 0}]\n"

@@ -48,7 +48,9 @@ def test_the_entries_of_a_new_leader_do_not_hide_a_loss(tmp_path):
 def test_entries_that_an_intact_majority_lacks_are_no_loss(tmp_path):
     with stored(tmp_path, ["file"] * 3) as cluster, ExitStack() as stack, ThreadPoolExecutor() as pool:
         wait_for_stored_voters(cluster)
-        connections = [stack.enter_context(closing(cluster.connect(f"{number}.db"))) for number in range(4)]
+        connections = [
+            stack.enter_context(closing(cluster.connect(f"{number}.db", check_same_thread=False))) for number in range(4)
+        ]
         for connection in connections:
             for statement in ("CREATE TABLE t(a)", "BEGIN", "INSERT INTO t VALUES (zeroblob(600000))"):
                 connection.execute(statement)

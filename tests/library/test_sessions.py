@@ -172,7 +172,7 @@ def test_a_stopped_statement_fails_and_is_not_sent_again(place, inside, how):
 
 
 def test_a_cancelled_read_leaves_its_transaction_open(place):
-    victim = place.connect(timeout=120)
+    victim = place.connect(timeout=120, check_same_thread=False)
     victim.execute("BEGIN")
     victim.execute("INSERT INTO t VALUES (1)")
     future = place.threads.submit(victim.execute, f"{ENDLESS} SELECT max(i) FROM n")

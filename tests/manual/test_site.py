@@ -68,6 +68,7 @@ class TestCompleteness:
         options = {(command, word) for command, word in options if word.startswith("--")}
         assert ("dqlitepy serve", "--backup-keep") in options
         hidden = {("dqlitepy init", "--attach")}  # which it refuses
+        hidden |= {("dqlitepy init", "--private"), ("dqlitepy run", "--private")}  # the default on loopback
         assert options - hidden - entries(reference / "commands", r"\{option\} .*?(--[\w-]+)") == set()
 
     def test_variables_of_options(self, reference):

@@ -3,7 +3,9 @@
 import contextlib
 import itertools
 import json
+import os
 import time
+from pathlib import Path
 
 import pytest
 from support import PROGRAM, free_address, wait_until
@@ -11,14 +13,28 @@ from support.forwarder import Forwarder
 from support.program import Server, run, servers
 
 
+def comes_from(server, client):
+    """Returns whether the other end of an accepted connection belongs to the process of `server`."""
+    links = set()
+    for path in Path(f"/proc/{server.worker.process.pid}/fd").iterdir():
+        with contextlib.suppress(FileNotFoundError):
+            links.add(os.readlink(path))
+    ports = [f"{end[1]:04X}" for end in (client.getpeername(), client.getsockname())]
+    rows = map(str.split, Path("/proc/net/tcp").read_text().splitlines())
+    return any([row[1][-4:], row[2][-4:]] == ports and f"socket:[{row[9]}]" in links for row in rows)
+
+
 @contextlib.contextmanager
-def proxy(target, dropped=(), delay=0.0):
-    """Yields an address that leads to `target` after `delay` seconds, except for the connections with the `dropped` numbers."""
+def proxy(target, dropped=(), delay=0.0, uncounted=None):
+    """Yields an address that leads to `target` after `delay` seconds, except for the connections with the `dropped` numbers.
+
+    Those of the server `uncounted` get no number.
+    """
     numbers = itertools.count(1)
 
     class Unreliable(Forwarder):
         def serve(self, client):
-            if next(numbers) not in dropped:
+            if (uncounted and comes_from(uncounted, client)) or next(numbers) not in dropped:
                 time.sleep(delay)
                 super().serve(client)
 
@@ -58,7 +74,7 @@ def test_a_node_whose_address_is_slow_does_not_take_itself_for_another(tmp_path,
 
 def expect_refusal(cluster, dropped=()):
     joining = Server(cluster, cluster.net.grow())
-    with proxy(cluster[1].address, dropped) as address:
+    with proxy(cluster[1].address, dropped, uncounted=cluster[1]) as address:
         assert "another node answers there" in join(cluster, joining, address)
     assert joining.wait_for_exit() == 1
     assert members(cluster) == [cluster[1].address]
@@ -66,7 +82,7 @@ def expect_refusal(cluster, dropped=()):
 
 @pytest.mark.parametrize("dropped", [(), (1,), (3,), (4,), (3, 4), (3, 4, 5, 6)], ids=str)
 def test_an_address_at_which_another_node_has_answered_is_refused(node, dropped):
-    """Each of the two checks has two connections. A node with data adds none of its own."""
+    """Each of the two checks has two connections. The lone node also asks that address who has connected to it."""
     assert run("--create", node.list, "app.db", "CREATE TABLE t(a)").returncode == 0
     expect_refusal(node, dropped)
 

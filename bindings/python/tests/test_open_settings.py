@@ -221,7 +221,7 @@ def test_keys_name_the_pools(process, keys):
     (own,) = Path("certs").glob("127.*")
     files = {"tls_cert": "cluster.crt", "tls_key": "cluster.key"}
     pools = {f"tls_{kind}_ca": f"{kind}s.crt" for kind in ("client", "admin", "reader")}
-    worker(f"run({CREATE}, '{own}/app.db', **{files | pools})")
+    worker(f"run({CREATE}, '{own}/app.db', alias=True, **{files | pools})")
     client = process(dir=None, address=None, cluster=keys["address"], alias=True, **files)
     for kind in ("client", "admin"):
         client(f"run('INSERT INTO t VALUES (1)', 'certs/{kind}/app.db')")
