@@ -320,6 +320,8 @@ CONFLICTS = {
     "a later row of a dropped table": ("DROP TABLE keyless", "INSERT INTO keyless VALUES ('later')"),
     "a later row of a virtual table": ("DROP TABLE words", "INSERT INTO words VALUES ('later')"),
     "a later trigger": (UPDATE, "DROP TRIGGER g; CREATE TRIGGER g AFTER DELETE ON t BEGIN SELECT 2; END"),
+    "a later column of a deleted row": ("DELETE FROM t WHERE k = 1", "ALTER TABLE t ADD x; UPDATE t SET x = 'later'"),
+    "a further trigger": (UPDATE, "CREATE TRIGGER h AFTER UPDATE ON t BEGIN DELETE FROM keyless; END"),
     "a name that is taken": ("CREATE TABLE n(a)", "CREATE TABLE n(b)"),
     "a column that is taken": ("ALTER TABLE t ADD x", "ALTER TABLE t ADD x"),
     "rows that are not unique": ("CREATE UNIQUE INDEX i ON t(w)", "UPDATE t SET w = 1"),

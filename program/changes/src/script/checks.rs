@@ -89,6 +89,16 @@ pub(super) fn before_drop(out: &mut Output<'_>, old: &Database<'_>, object: &Obj
     inner.try_for_each(|table| whole_table(out, old, table))
 }
 
+/// Checks that a table has got no further column, whose values an edit would lose, and no trigger beyond the `running` ones.
+pub(super) fn before_edits(out: &mut Output<'_>, table: &Table, running: usize, encoding: Encoding) -> Result<()> {
+    let (columns, expected) = column_count(table, encoding);
+    out.check(&format!("{columns} = {expected}"))?;
+    out.check(&format!(
+        "(SELECT count(*) FROM sqlite_master WHERE type = 'trigger' AND tbl_name = {} COLLATE NOCASE) = {running}",
+        text(&table.name, encoding)
+    ))
+}
+
 fn whole_table(out: &mut Output<'_>, old: &Database<'_>, table: &Table) -> Result<()> {
     let (columns, expected) = column_count(table, old.schema.encoding);
     out.check(&format!("{columns} = {expected}"))?;

@@ -310,6 +310,10 @@ impl Script<'_, '_> {
                     None => {}
                 }
                 suspended.iter().try_for_each(|trigger| self.suspend(trigger))?;
+                if pair.old.is_some() {
+                    let kept = running.iter().filter(|it| !contains(&self.dropped_triggers, &it.name));
+                    checks::before_edits(self.out, table, kept.count(), encoding)?;
+                }
             }
             let [first, second] = Edit::passes(table, &change);
             first.into_iter().try_for_each(|edit| self.out.edit(&sql(edit)?))?;
