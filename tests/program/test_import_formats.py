@@ -113,6 +113,14 @@ def test_bytes_that_the_named_encoding_lacks_are_refused(load):
     done, rows = load(b"a,b\n1,2\n3,\x81\x30\x20\n", "--encoding gb18030")
     assert (done.returncode, rows) == (1, None)
     assert "line 3 is not gb18030" in done.stderr
+    done, rows = load("name\nŠťastný\n".encode("windows-1250"), "--encoding windows-1252")
+    assert (done.returncode, rows) == (1, None)
+    assert "line 2 is not windows-1252" in done.stderr
+
+
+def test_a_file_in_utf8_with_another_named_encoding_gets_a_note(load):
+    done, _ = load("name\nDvořák\n", "--encoding windows-1252")
+    assert "looks like UTF-8" in done.stderr
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16", "gb18030"])

@@ -14,8 +14,14 @@ const NOT_TEXT: [(&[u8], &str); 6] = [
     (b"\xd0\xcf\x11\xe0", "an .xls file. What to do: save it as CSV"),
     (b"\x1f\x8b", "compressed. What to do: .import '|zcat FILE' TABLE"),
     (b"SQLite format 3\0", "a SQLite file. What to do: use .restore"),
-    (b"\xff\xfe\0\0", "UTF-32. What to do: convert it with iconv -t UTF-8"),
-    (b"\0\0\xfe\xff", "UTF-32. What to do: convert it with iconv -t UTF-8"),
+    (
+        b"\xff\xfe\0\0",
+        "UTF-32. What to do: convert it with iconv -f UTF-32 -t UTF-8",
+    ),
+    (
+        b"\0\0\xfe\xff",
+        "UTF-32. What to do: convert it with iconv -f UTF-32 -t UTF-8",
+    ),
 ];
 
 /// Returns the encoding of the byte order mark, else the given one, else UTF-8.
@@ -32,7 +38,26 @@ pub(super) fn choose(
     if given.is_some_and(|given| given != encoding) {
         notes.push(format!("detected the byte order mark of {}", encoding.name()));
     }
+    if encoding != UTF_8 && encoding.is_ascii_compatible() && looks_like_utf8(start) {
+        notes.push(format!(
+            "the file looks like UTF-8, but is read as {}. If its names come out wrong, import it without --encoding",
+            encoding.name()
+        ));
+    }
     Ok(encoding)
+}
+
+/// Whether the bytes are UTF-8 beyond ASCII. They may end within a character.
+fn looks_like_utf8(start: &[u8]) -> bool {
+    match std::str::from_utf8(start) {
+        Ok(text) => !text.is_ascii(),
+        Err(error) => error.error_len().is_none() && !start[..error.valid_up_to()].is_ascii(),
+    }
+}
+
+/// Whether the text has a byte that its encoding of single bytes does not define. Decoders make a control character of it.
+pub(super) fn has_undefined_byte(text: &str, encoding: &'static Encoding) -> bool {
+    encoding.is_single_byte() && text.contains(|it| ('\u{80}'..='\u{9f}').contains(&it))
 }
 
 /// The text of a file. It ends with `INVALID` at the first bytes that the encoding lacks, so that their line is refused.

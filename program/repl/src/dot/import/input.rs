@@ -44,7 +44,7 @@ impl Input {
 
     /// `notes` is told if a byte order mark overrides the `given` encoding.
     pub(super) fn choose_encoding(&mut self, given: Option<&'static Encoding>, notes: &mut Vec<String>) -> Result<()> {
-        self.encoding = encoding::choose(BufReader::new(self.rewound()?), given, notes)?;
+        self.encoding = encoding::choose(BufReader::with_capacity(BLOCK, self.rewound()?), given, notes)?;
         Ok(())
     }
 
@@ -86,18 +86,19 @@ impl Lines<'_> {
             return Ok(None);
         }
         (self.number, self.bytes) = (number, self.bytes + line.len() as u64);
-        let problem = match String::from_utf8(line) {
-            Ok(line) if !line.contains('\0') => return Ok(Some(line)),
-            Ok(_) => {
+        let text = String::from_utf8(line).ok();
+        let problem = match text.filter(|it| !encoding::has_undefined_byte(it, self.encoding)) {
+            Some(line) if !line.contains('\0') => return Ok(Some(line)),
+            Some(_) => {
                 "contains a NUL byte. What to do: check that this is a text file, or say --encoding utf-16le".to_owned()
             }
-            Err(_) if [UTF_16LE, UTF_16BE].contains(&self.encoding) => format!(
+            None if [UTF_16LE, UTF_16BE].contains(&self.encoding) => format!(
                 "is not {}. What to do: check that the file is complete, and the name after --encoding",
                 self.encoding.name()
             ),
-            Err(_) => format!(
+            None => format!(
                 "is not {}. What to do: name the file's encoding, such as --encoding windows-1252 for Western Europe or \
-                 windows-1250 for Central Europe, or convert it with iconv -t UTF-8",
+                 windows-1250 for Central Europe, or convert it with iconv -f ENCODING -t UTF-8",
                 self.encoding.name()
             ),
         };

@@ -47,7 +47,8 @@ impl Request {
             let known = find(&label).or_else(|| find(&label.replace(['-', '_'], "")));
             known.ok_or_else(|| {
                 Failure::new(format!(
-                    "unknown encoding {label}. What to do: convert the file with iconv -t UTF-8"
+                    "unknown encoding {label}. What to do: use a name such as windows-1252, iso-8859-2, shift_jis, gb18030, \
+                     big5, euc-kr or utf-16le, or convert the file with iconv -f ENCODING -t UTF-8"
                 ))
             })
         });
