@@ -32,6 +32,7 @@ def test_a_reserved_name_opens_only_if_its_database_exists(node, name):
     assert "is reserved" in fails("--create", node.list, "other", f".open --create {name}")
     assert "is reserved" in fails("marker", "new.db", "--cluster", node.list, "--database", name)
     assert "is reserved" in fails("convert", "plain.db", "--cluster", node.list, "--database", name)
+    assert "is reserved" in fails("restore", node.list, "store", "--as", name)
     marker.write_text(f"dqlitepy marker 1\ndatabase = {name}\ncluster = {node.list}\nend\n")
     assert "is reserved" in run_python(THROUGH_EXTENSION, marker)[1]
     for target in (uri, marker):

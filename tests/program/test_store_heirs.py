@@ -86,6 +86,20 @@ def test_a_restored_cluster_is_an_heir_after_its_recovery_too(node: Cluster, fol
     assert query_backup(folder, ROWS) == ["old,new"]
 
 
+def test_the_note_of_an_earlier_rebuild_does_not_hinder_a_recovered_cluster(node: Cluster, folder: Folder) -> None:
+    add(node, "old")
+    ok("backup", node.list, folder.name)
+    assert node[1].stop() == 0
+    # A member keeps this note if its cluster has got the store only after its start.
+    (node[1].dir / "backup-pending").write_text(json.dumps({"owner": "1" * 32, "heartbeats": []}))
+    ok("recover", node[1].dir, "--yes")
+    node[1].serve(None, "--restore-from", folder.name, "--backup", folder.name)
+    wait_until(lambda: READY in node[1].log() and run(node.list, "app.db", ROWS).returncode == 0, 20, node[1].log)
+    write_and_wait(node, folder, 1, "INSERT INTO t VALUES ('new')")
+    assert owner(folder) == status(node)["cluster_id"]
+    assert query_backup(folder, ROWS) == ["old,new"]
+
+
 def test_from_cluster_never_brings_an_unrelated_predecessor(node: Cluster, folder: Folder) -> None:
     add(node, "first")
     ok("backup", node.list, folder.name)
@@ -119,7 +133,8 @@ def test_a_copy_of_a_lone_directory_is_noticed(node: Cluster, folder: Folder, is
             ok("backup", copy.list, folder.name)
         check = ("status", "--check", "--backup", folder.name)
         assert "two nodes with one cluster id" in fails(*check, node.list)
-        assert "two nodes with one cluster id" in run("backup", node.list, folder.name).stderr
+        messages = run("backup", node.list, folder.name).stderr
+        assert "two nodes with one cluster id" in messages and "restore CLUSTER" not in messages
         histories, began = set(folder.root.glob("v2/app.db/*")), time.time()
         while time.time() < began + 4:
             for cluster in node, copy:
@@ -130,6 +145,27 @@ def test_a_copy_of_a_lone_directory_is_noticed(node: Cluster, folder: Folder, is
     ok("backup", node.list, folder.name, "--take-over")
     ok(*check, node.list)
     assert query_backup(folder, ROWS) == ["shared,original"]
+    assert "restore CLUSTER" not in run("backup", "--list", folder.name).stderr
+
+
+def test_the_history_of_a_copy_is_offered_only_as_a_file(node: Cluster, folder: Folder) -> None:
+    add(node, "shared")
+    ok("backup", node.list, folder.name)
+    assert node[1].stop() == 0
+    Path("copy").mkdir()
+    with Cluster(Path("copy").resolve(), 1, node=Server) as copy:
+        shutil.copytree(node[1].dir, copy[1].dir, dirs_exist_ok=True)
+        copy[1].serve()
+        for _ in range(5):
+            add(copy, "copy")
+        ok("backup", copy.list, folder.name)
+    node[1].serve()
+    add(node, "original")
+    messages = run("backup", node.list, folder.name).stderr
+    assert "restore CLUSTER" not in messages
+    [command] = re.findall(r"`dqlitepy (restore STORE --output FILE .*?)`", messages)
+    ok(*command.replace("STORE", folder.name).split())
+    assert b"copy" in Path("FILE").read_bytes()
 
 
 def test_a_lone_node_that_moves_back_and_forth_keeps_its_store(node: Cluster, folder: Folder) -> None:
@@ -147,9 +183,9 @@ def test_a_lone_node_that_moves_back_and_forth_keeps_its_store(node: Cluster, fo
     ok("status", "--check", "--backup", folder.name, first)
 
 
-@pytest.mark.parametrize("kind", ["folder", "bucket"])
+@pytest.mark.parametrize("kind", ["folder", "missing folder", "bucket"])
 def test_restore_from_needs_a_store_that_was_created(folder: Folder, monkeypatch: pytest.MonkeyPatch, kind: str) -> None:
-    store = folder.name if kind == "folder" else "s3://backups/typo"
+    store = {"folder": folder.name, "missing folder": "missing", "bucket": "s3://backups/typo"}[kind]
     with MockStore() as mock:
         for name, value in {**KEYS, "AWS_ENDPOINT_URL": mock.url}.items():
             monkeypatch.setenv(name, value)
@@ -159,6 +195,19 @@ def test_restore_from_needs_a_store_that_was_created(folder: Folder, monkeypatch
         ok(*command.split())
         with servers(Path("new").resolve(), 1, *both) as new:
             add(new, "first")
+
+
+def test_a_store_that_has_lost_its_histories_gives_no_empty_service(node: Cluster, folder: Folder) -> None:
+    ok("backup", "--create", folder.name)
+    add(node, "row")
+    ok("backup", node.list, folder.name)
+    assert "has backups already" in ok("backup", "--create", folder.name)
+    shutil.rmtree(folder.root / "v2/app.db")
+    both = ("--restore-from", folder.name, "--backup", folder.name)
+    assert "has used this store" in refused_start("new", *both)
+    ok("backup", "--create", folder.name)
+    with servers(Path("new").resolve(), 1, *both) as new:
+        add(new, "first")
 
 
 def test_no_member_gets_ready_from_a_store_that_was_not_created(folder: Folder, tmp_path: Path) -> None:
@@ -189,6 +238,7 @@ def test_an_option_that_was_left_in_place_drops_no_writes(node: Cluster, folder:
     assert query_backup(folder, ROWS) == ["good,later"]
     with new_cluster("staging", *rewind) as staging:
         assert sql(staging, ROWS) == "good"
+        assert "is not backed up" in fails("backup", staging.list, folder.name)
     options = (*options, *chosen.split())
     with new_cluster("on_purpose", *options) as on_purpose:
         write_and_wait(on_purpose, folder, 2, "INSERT INTO t VALUES ('latest')")

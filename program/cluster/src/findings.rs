@@ -240,9 +240,10 @@ fn backup((address, note): &Host<'_>) -> Option<Finding> {
     };
     let (state, remedy) = match has_succeeded {
         _ if has_conflict => (
-            "goes to a store that another cluster uses".to_owned(),
+            "goes to a store that another cluster, or a copy of this one, uses".to_owned(),
             format!(
-                "give this cluster a store of its own, and {}; to continue that store, restore it or run `dqlitepy backup --take-over`",
+                "see {log} first. If this cluster has the right data and is to keep the store, stop the other's backup, and run \
+                 `dqlitepy backup CLUSTER STORE --take-over`. Otherwise give it a store of its own, and {}",
                 restart(note)
             ),
         ),

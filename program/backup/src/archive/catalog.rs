@@ -14,7 +14,7 @@ use crate::format::names::{CONTINUED, ClusterId, Format, HistoryId, database_fol
 use crate::format::notes::{Note, Notes};
 use crate::moment::Moment;
 use crate::ownership::heartbeat::{self, Coverage};
-use crate::ownership::owners::Succession;
+use crate::ownership::owners::{Owners, Succession};
 use crate::store::{PARALLEL, Store, in_parallel};
 use crate::variation::keeps;
 use dqlitepy_base::failure::{Cause, Failure, Result};
@@ -262,12 +262,7 @@ impl Catalog {
 
     /// Returns a warning for each history with writes that the cluster has lost.
     pub fn setbacks(&self, store: &dyn Store) -> Result<Vec<String>> {
-        let load = |id: &HistoryId| {
-            Ok(setback_warning(
-                &self.database,
-                &History::load(store, &self.database, *id)?,
-            ))
-        };
+        let load = |id: &HistoryId| setback_warning(store, &self.database, &History::load(store, &self.database, *id)?);
         self.notes.kept.iter().map(load).collect()
     }
 
@@ -406,13 +401,24 @@ pub fn damaged_times(catalog: &Catalog) -> impl Iterator<Item = (Time, Time)> {
     catalog.histories.iter().filter_map(span)
 }
 
-/// Tells the operator that the cluster has lost the end of this history, and how to get it back.
-pub fn setback_warning(database: &str, history: &History) -> String {
+/// Tells the operator that the cluster has lost the end of this history, and how to get it back. A twin's history looks the
+/// same, but must not replace the original's data.
+pub fn setback_warning(store: &dyn Store, database: &str, history: &History) -> Result<String> {
     let end = history.states.last().map_or(history.id.began, State::end);
-    format!(
-        "the cluster was set back to an older state, and may lack writes to {database} that the store has. That history is \
-         kept. What to do: `dqlitepy restore CLUSTER STORE --time {end} --database {database}` brings them back; remove {} \
-         from the store when you need it no more",
-        Note::Kept(history.id).path(database)
-    )
+    let (cluster, note) = (history.id.cluster, Note::Kept(history.id).path(database));
+    let advice = match Owners::load(store)?.has_had_twins(cluster) {
+        true => format!(
+            "the store has writes to {database} that the cluster may lack, and that may come from a copy of its data \
+             directory. That history is kept. What to do: to look at it, run `dqlitepy restore STORE --output FILE --time {end} \
+             --database {database} --from-cluster {cluster}`"
+        ),
+        false => format!(
+            "the cluster was set back to an older state, and may lack writes to {database} that the store has. That history is \
+             kept. What to do: `dqlitepy restore CLUSTER STORE --time {end} --database {database}` brings them back, and \
+             discards all later writes"
+        ),
+    };
+    Ok(format!(
+        "{advice}; remove {note} from the store when you need it no more"
+    ))
 }

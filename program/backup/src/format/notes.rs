@@ -12,6 +12,10 @@ use crate::store::Store;
 /// For the sake of one moment, a backup delays a database, and a restore leaves its writes out, for at most this time.
 pub const LONGEST_CYCLE: Duration = Duration::from_secs(30);
 
+/// This empty file tells a new store from a mistyped prefix, from a mount point without its disk, and from a store that has lost
+/// its histories. The first backup deletes it.
+pub const CREATED: &str = "notes/created";
+
 /// The last log index and time at which a finished history has confirmed a state.
 #[derive(Clone, Copy)]
 pub struct End {

@@ -45,6 +45,8 @@ pub struct Verdict {
     pub cluster: ClusterId,
     owner: ClusterId,
     has_twins: bool,
+    /// The cluster was alive beside the owner, so that no restore makes it an heir.
+    is_rival: bool,
     /// The histories that the cluster continues if it writes.
     pub succession: Succession,
     /// Is set once, when the cluster claims the store without having an earlier owner's data.
@@ -93,9 +95,15 @@ impl Verdict {
                 "this cluster ({cluster}) and another living cluster both write to {store}, so a restore has to choose \
                  between them. What to do: {advice}"
             ),
+            Standing::Refused if self.is_rival => format!(
+                "this cluster ({cluster}) is not backed up: {store} belongs to another cluster{owner}, which has run at the \
+                 same time. What to do: {advice}"
+            ),
             Standing::Refused => format!(
                 "this cluster ({cluster}) is not backed up: {store} belongs to another cluster{owner}. What to do: if this \
-                 cluster replaces that one, fill it with `dqlitepy restore CLUSTER {store}`. Otherwise {advice}"
+                 cluster replaces that one and lacks its data, fill it with `dqlitepy restore CLUSTER {store}`. If it has that \
+                 data from a mirror or a second store, run `dqlitepy backup CLUSTER {store} --take-over`. Otherwise give each \
+                 cluster its own store"
             ),
         })
     }
@@ -212,6 +220,7 @@ impl Claimant {
             cluster,
             owner: owners.current(),
             has_twins: owners.has_twins(),
+            is_rival: owners.is_rival(writer),
             succession: owners.succession(writer),
         })
     }
@@ -225,6 +234,12 @@ impl Claimant {
         digest: Digest,
     ) -> Result<Standing> {
         let (asked, clusters) = (Moment::now(), (cluster, owners.current()));
+        let mut ids = Vec::from_iter(source.recovered_from()?.into_keys());
+        // A data directory can keep its note long after the restored cluster has got the store. The note says nothing about a
+        // cluster that is recovered from that one.
+        if owners.all().iter().any(|owner| ids.contains(owner)) {
+            self.restored_at = None;
+        }
         let mut has_ended = false;
         if let Some(restored_at) = self.restored_at.clone().filter(|_| owners.current().known().is_some()) {
             let seen;
@@ -234,7 +249,6 @@ impl Claimant {
                 return Ok(Standing::Refused);
             }
         }
-        let mut ids = Vec::from_iter(source.recovered_from()?.into_keys());
         let is_recovered = owners.writers().iter().any(|owner| ids.contains(owner));
         let needs_restore = owners.current().known().is_some() && !is_recovered && keeps("heir_only");
         ids.push(cluster);

@@ -399,6 +399,11 @@ impl Owners {
         (self.records.iter()).any(|record| (record.event, record.generation) == (Event::Twin, generation))
     }
 
+    /// Whether two nodes with this id have ever written to the store.
+    pub fn has_had_twins(&self, cluster: ClusterId) -> bool {
+        (self.records.iter()).any(|record| (record.event, record.cluster) == (Event::Twin, cluster))
+    }
+
     /// Whether two living clusters may write, so that nothing tells which of them has the right data.
     pub fn is_shared(&self) -> bool {
         let writers: BTreeSet<ClusterId> = self.writers().into_iter().collect();

@@ -297,8 +297,11 @@ fn restore(origin: &Origin, member: &Member<'_>, claim: &Session) -> Result<()> 
             complete.push(database);
         }
     }
+    let repetition = first_start::repetition(store, origin.time, origin.cluster)?;
     if let Some(job) = member.continuation.filter(|_| complete.is_empty()) {
-        first_start::refuse_repetition(store, origin.time, origin.cluster)?;
+        if let Some(objection) = repetition {
+            return Err(Failure::new(objection));
+        }
         successor::note_owner(member.directory, job)?;
     }
     let plan = folder::plan(store, identities, &[], origin.time, origin.cluster)?;
@@ -370,6 +373,11 @@ fn restore(origin: &Origin, member: &Member<'_>, claim: &Session) -> Result<()> 
         }
     } else if member.needs_files && plan.choices.iter().any(|choice| choice.path.is_some()) {
         report_once(claim, "all files of --files")?;
+    }
+    // This may be a drill, so it starts. But without a record of descent, no other process can back it up to this store.
+    if let Some(objection) = repetition.filter(|_| member.continuation.is_none()) {
+        log::warn!("the store will refuse backups of this cluster: {objection}");
+        return Ok(());
     }
     // No member backs up before the restore is complete.
     let status = member.connection.client()?.status(&member.connection.addresses)?;

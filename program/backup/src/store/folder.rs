@@ -45,7 +45,16 @@ impl Folder {
     /// Fails if the store is missing, for example because its disk is not mounted. It must not look empty then.
     fn check_exists(&self) -> Result<()> {
         let found = self.at("", fs::metadata).map(drop);
-        found.map_err(|error| unavailable(format!("the store {} is not available: {error}", self.name)))
+        found.map_err(|error| {
+            let name = &self.name;
+            unavailable(match error.kind() {
+                ErrorKind::NotFound => format!(
+                    "the store {name} is not available: {error}. What to do: check the name, and that its disk is mounted. \
+                     Only for a first deployment, run `dqlitepy backup --create {name}` once"
+                ),
+                _ => format!("the store {name} is not available: {error}"),
+            })
+        })
     }
 
     /// Makes calls of the file system for a path in the store, with a deadline.

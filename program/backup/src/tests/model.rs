@@ -14,6 +14,7 @@ use std::time::Duration;
 use dqlitepy::Version;
 use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_random::Random;
+use serde_json::Value;
 
 use super::simulation::{Address, Cluster, Database, Stored, World, for_each_seed, pools, work};
 use crate::archive::catalog;
@@ -24,8 +25,9 @@ use crate::continuous::task::Stop;
 use crate::format::codec::{Identities, Recipients};
 use crate::format::names::{ClusterId, PAGE};
 use crate::moment::SIMULATED;
-use crate::ownership::claim::Standing;
+use crate::ownership::claim::{Claimant, Standing};
 use crate::ownership::heartbeat::note_single_backup;
+use crate::ownership::owners::Owners;
 use crate::ownership::twins;
 use crate::restore::freshness;
 use crate::restore::plan::{Choice, Plan};
@@ -72,6 +74,10 @@ struct Model {
     changes: BTreeMap<&'static str, Vec<(i64, Option<u64>)>>,
     /// The values that single backups have stored beside a continuous one, which may not have noticed them yet.
     stored_beside: Vec<u64>,
+    /// The store's owner and its heartbeat, as the last rebuild has noted them in its data directory.
+    noted: Option<Value>,
+    /// The same, if production was recovered from that directory.
+    leftover_note: Option<Value>,
 }
 
 impl Model {
@@ -93,6 +99,8 @@ impl Model {
             production: Vec::new(),
             unproven: 0,
             stored_beside: Vec::new(),
+            noted: None,
+            leftover_note: None,
             changes: NAMES.map(|name| (name, vec![(0, None)])).into(),
         };
         model.found(PRODUCTION, Cluster::default());
@@ -117,6 +125,7 @@ impl Model {
         state.clusters.insert(id, cluster);
         *self.sites[site].address.cluster.lock().unwrap() = id;
         self.production.extend((site == PRODUCTION).then_some(id));
+        self.leftover_note.take_if(|_| site == PRODUCTION);
     }
 
     /// Gives a database a new value, or deletes it.
@@ -154,7 +163,9 @@ impl Model {
             keep: Some(Duration::from_millis(KEEP as u64)),
         };
         let source = Box::new(self.sites[site].address.clone());
-        Job::new(source, target, &[], Some(Duration::from_secs(3600)))
+        let job = Job::new(source, target, &[], Some(Duration::from_secs(3600)));
+        job.claimant().restored_at = self.leftover_note.clone().filter(|_| site == PRODUCTION);
+        job
     }
 
     /// A single backup. It copies one database after the other, because the simulated clock belongs to this thread.
@@ -288,7 +299,10 @@ impl Model {
             recovered.index += 1;
             self.unproven += 1;
             self.found(PRODUCTION, recovered);
+            self.leftover_note.clone_from(&self.noted);
         } else {
+            let owners = Owners::load(&self.world).unwrap();
+            self.noted = Some(Claimant::default().observe(&self.world, &owners).unwrap().0);
             // The new cluster may come from a drill, after which the old one has continued.
             let drill = (self.below(4) == 0).then(|| self.plan(None));
             if drill.is_some() {

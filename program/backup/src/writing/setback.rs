@@ -26,7 +26,8 @@ pub fn check(job: &Job, database: &str, history: &History, index: Option<u64>) -
     let is_shorter = index < last.index && job.source.survey()?.index.is_some_and(|now| now < last.index);
     if was_shorter || is_shorter {
         Note::Kept(history.id).write(&*job.target.store, database)?;
-        log::warn!("{}", setback_warning(database, history));
+        let warning = setback_warning(&*job.target.store, database, history)?;
+        log::warn!("{warning}");
     }
     Ok(was_shorter || is_shorter)
 }

@@ -16,7 +16,7 @@ use crate::cluster::databases::Listed;
 use crate::cluster::source::{Hold, Reading, Survey, Take};
 use crate::format::codec::Encoder;
 use crate::format::names::{ClusterId, Format, HistoryId, Kind, Mark, PageHashes, Step};
-use crate::format::notes::{End, Note, Notes};
+use crate::format::notes::{CREATED, End, Note, Notes};
 use crate::format::paths::CATALOG;
 use crate::moment::Moment;
 use crate::ownership::descent;
@@ -295,10 +295,15 @@ impl Writer {
         if has_cycles {
             Note::Cycles(id).write(&*target.store, database)?;
         }
+        let last = encoder.finish(database, id, step(0, Kind::Full, &reading, hashes.checksum()))?;
+        // A store may forbid deletions. After another failure, the next full copy tries again.
+        if target.store.read(CREATED).is_ok_and(|mark| mark.is_some()) {
+            let _ = target.store.delete(CREATED);
+        }
         Ok(Begun::Copy(Box::new(Self {
             database: database.to_owned(),
             id,
-            last: encoder.finish(database, id, step(0, Kind::Full, &reading, hashes.checksum()))?,
+            last,
             hashes,
             version: reading.version,
             leader: survey.leader.clone(),

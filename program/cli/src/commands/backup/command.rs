@@ -23,8 +23,11 @@ pub(super) fn backup(options: &Backup) -> Result<i32> {
     let Some(store) = &options.store else {
         let store = store::open(&options.first, options.create)?;
         if options.create {
-            create_store(&*store)?;
-            return report::line(&format!("{} is ready for a first deployment.", store.name())).map(|()| 0);
+            let state = match create_store(&*store)? {
+                true => "is ready for a first deployment",
+                false => "has backups already, which a deployment with --restore-from restores. Nothing was changed",
+            };
+            return report::line(&format!("{} {state}.", store.name())).map(|()| 0);
         }
         let identities = Identities::read(options.identity.as_ref())?;
         if options.list {

@@ -21,6 +21,7 @@ use dqlitepy_base::terminal::{Bar, Unit, confirm};
 use dqlitepy_changes::FileState;
 use dqlitepy_changes::missing_rows::RowCopy;
 use dqlitepy_cluster::without_program;
+use dqlitepy_common::reserved;
 use dqlitepy_common::secret::Secret;
 use dqlitepy_connect::{self as connect, Confirm, Connect, Connection};
 use dqlitepy_files::DATABASE as FILES;
@@ -84,6 +85,9 @@ struct Run<'a> {
 }
 
 pub(super) fn restore(options: &Restore) -> Result<i32> {
+    if let Some(refusal) = options.new_name.as_deref().and_then(reserved::refusal) {
+        return Err(Failure::new(refusal));
+    }
     let store = store::open(options.store.as_ref().unwrap_or(&options.first), false)?;
     let identities = Identities::read(options.identity.as_ref())?;
     let mut plan = stored_folder::plan(
