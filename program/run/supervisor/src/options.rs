@@ -36,7 +36,7 @@ pub struct Run {
     /// Keep matching files local: a name such as '*.bak', or a path in the folder such as cache/thumbnails. May be repeated
     #[arg(long, value_name = "GLOB")]
     pub(super) except: Vec<String>,
-    /// Also replicate matching ordinary files: '*' for all, or patterns as for --except. May be repeated; needs --mount or --no-mount
+    /// Also replicate matching ordinary files: '*' for all, or patterns as for --except. May be repeated; run then needs --mount or --no-mount
     #[arg(long, value_name = "GLOB", requires = "one_instance")]
     pub(super) files: Vec<String>,
     /// Mount the folder with FUSE instead of preloading a library. That also reaches Go, Rust, static and Alpine programs
