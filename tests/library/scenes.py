@@ -30,7 +30,8 @@ class Scene:
 
     def __init__(self, node, stack):
         self.node, self.proxy, self.stack, self.name = node, node.proxy, stack, next(names)
-        self.other = stack.enter_context(closing(libdqlitepy.connect(node, self.name, autocommit=True)))
+        # The proxy's threads use it too.
+        self.other = stack.enter_context(closing(libdqlitepy.connect(node, self.name, autocommit=True, check_same_thread=False)))
         self.other.executescript(SCHEMA)
         self.connect(replay=True)
 

@@ -1,5 +1,7 @@
 """Callers share a connection, write in every form, and fail at random. Each must find exactly what it was told.
 
+Some hand a change to a helper that ends. Such a request may fail, and may make others fail, but is never stored in part.
+
 Under `check_same_thread=False` the program keeps its own lock for the forms that others could join, and hands each step over.
 """
 
@@ -20,7 +22,7 @@ from support.seeds import chosen_seed
 
 import libdqlitepy as db
 from libdqlitepy import aio
-from libdqlitepy._turns import rules
+from libdqlitepy._turns import line, rules
 
 REQUESTS, CALLERS = int(os.environ.get("DQLITEPY_TEST_REQUESTS", "240")), 6
 SCHEMA = "CREATE TABLE part (request NOT NULL); CREATE TABLE counter AS SELECT 0 AS n"
@@ -132,9 +134,42 @@ class Request:
             return repr(error)
 
 
-def broken_promises(node, database, driver, seed, *, hands_over):
+class Handover(Request):
+    """Every fourth request leaves its first change, or all of them, to a thread or task that ends before the commit."""
+
+    async def perform(self):
+        if self.number % 4:
+            return await super().perform()
+
+        async def helper():
+            await (self.work() if self.number % 8 else self.call("execute", INSERT, [self.number]))
+
+        self.form, self.fault = "execute", None
+        try:
+            if self.is_async:
+                await asyncio.create_task(helper())
+                await asyncio.sleep(0.002)  # lets others find the changes
+            else:
+                with ThreadPoolExecutor(1) as thread:
+                    thread.submit(at_once, helper()).result()
+                time.sleep(0.002)
+            if not self.number % 8:
+                await self.call("execute", "UPDATE counter SET n = n + 1")
+                await self.call("execute", INSERT, [self.number])
+            await self.call("commit")
+        except BaseException:
+            await self.call("rollback")
+            raise
+        return "stored"
+
+    async def outcome(self):
+        outcome = await super().outcome()
+        return "failed" if "has ended without commit()" in outcome else outcome
+
+
+def broken_promises(node, database, driver, seed, *, hands_over, kind=Request):
     def requests(shared, caller):
-        return (Request(shared, seed, it, hands_over and helpers) for it in range(1 + caller, REQUESTS, CALLERS))
+        return (kind(shared, seed, it, hands_over and helpers) for it in range(1 + caller, REQUESTS, CALLERS))
 
     def thread(shared, caller, lock):
         for request in requests(shared, caller):
@@ -159,17 +194,24 @@ def broken_promises(node, database, driver, seed, *, hands_over):
 
     told, options = {}, {"check_same_thread": False} if hands_over else {}
     with ThreadPoolExecutor(2) as helpers:
-        rows, [(count,)] = asyncio.run(connected(work, driver, node, database, **options))
+        rows, [(counter,)] = asyncio.run(connected(work, driver, node, database, **options))
     parts, expected = Counter(number for (number,) in rows), {"stored": 2, "failed": 0, "nothing": 0}
-    assert {form for form, _ in told.values()} == set(FORMS)
+    assert kind is Handover or {form for form, _ in told.values()} == set(FORMS)
+    assert "stored" in {outcome for _, outcome in told.values()}
     broken = {number: (*it, parts[number]) for number, it in told.items() if parts[number] != expected.get(it[1])}
-    return broken if count == len(parts) else {**broken, 0: ("counter", "stored", count)}
+    return broken if counter == len(parts) else {**broken, 0: ("counter", "stored", counter)}
 
 
 @pytest.mark.parametrize("hands_over", [False, True])
 @pytest.mark.parametrize("driver", [Threads, Tasks])
 def test_each_caller_gets_what_it_was_told(node, database, driver, hands_over):
     assert broken_promises(node, database, driver, chosen_seed(1), hands_over=hands_over) == {}
+
+
+@pytest.mark.parametrize("driver", [Threads, Tasks])
+def test_no_stranger_hides_a_handover(node, database, driver, monkeypatch):
+    monkeypatch.setattr(line, "_LOOK_AGAIN_S", 0.001)  # nothing wakes the waiters of an owner that has ended
+    assert broken_promises(node, database, driver, chosen_seed(1), hands_over=False, kind=Handover) == {}
 
 
 @pytest.mark.parametrize("driver", [Threads, Tasks])

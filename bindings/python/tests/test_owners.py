@@ -1,12 +1,14 @@
 """A transaction belongs to the caller that has begun it. test_owner_model.py mixes the forms of writing at random."""
 
 import asyncio
+import contextvars
 import inspect
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 
 import pytest
 import shared_connections
+import sqlalchemy
 from shared_connections import INSERT, is_locked, queued, stored, write
 
 import libdqlitepy as db
@@ -63,6 +65,74 @@ def test_the_changes_of_an_ended_caller_are_never_stored(connection, other, help
         commit(connection)
     write(connection, 1)
     assert stored(other) == [1]
+
+
+def in_new_thread(*call):
+    with ThreadPoolExecutor(1) as thread:
+        return thread.submit(*call).result()
+
+
+def test_later_callers_pay_for_dropped_changes_only_with_an_empty_commit(connection, other):
+    def bare(value):
+        connection.execute(INSERT, [value])
+        connection.commit()
+
+    in_new_thread(connection.execute, INSERT, [9])
+    in_new_thread(connection.rollback)
+    in_new_thread(bare, 1)
+    with pytest.raises(db.ProgrammingError, match=r"rollback\(\) and repeat"):
+        in_new_thread(connection.commit)
+    in_new_thread(connection.commit)
+    assert stored(other) == [1]
+
+
+def test_nobody_is_invited_into_the_transaction_of_an_ended_caller(connection):
+    in_new_thread(connection.execute, INSERT, [9])
+    assert not connection.in_transaction
+    connection.rollback()
+
+
+def test_a_job_has_ended_although_its_context_is_kept(connection, other, pool):
+    connection._timeout, context = 0.05, contextvars.copy_context()
+    pool.submit(context.run, connection.execute, INSERT, [9]).result()
+    connection.rollback()
+    assert (is_locked(other), stored(other)) == (False, [])
+
+
+def test_a_job_that_inherits_the_variables_of_an_earlier_one_is_a_caller_of_its_own(connection):
+    def job():
+        connection.execute(INSERT, [9])
+        return contextvars.copy_context()  # as asgiref does
+
+    with pytest.raises(db.ProgrammingError, match=REMEDY):
+        contextvars.Context().run(job).run(connection.commit)
+
+
+def test_a_task_cannot_commit_what_its_block_has_rolled_back(other, run):
+    async def helper(shared, has_written, may_commit):
+        await shared.execute(INSERT, [9])
+        has_written.set()
+        await may_commit.wait()
+        await shared.commit()
+
+    async def work(shared):
+        async with shared:
+            task = asyncio.create_task(helper(shared, has_written := asyncio.Event(), may_commit := asyncio.Event()))
+            await has_written.wait()
+            await shared.rollback()
+        may_commit.set()
+        await task
+
+    with pytest.raises(db.ProgrammingError, match="its block has rolled back"):
+        run(work)
+
+
+def test_a_connection_that_a_pool_has_returned_has_owners_again(connection, pool):
+    engine = sqlalchemy.create_engine("libdqlitepy://", creator=lambda: connection, poolclass=sqlalchemy.StaticPool)
+    engine.connect().close()
+    connection.execute(INSERT, [1])
+    assert not pool.submit(lambda: connection.in_transaction).result()
+    connection.commit()
 
 
 def test_a_reset_counts_as_the_rollback_of_dropped_changes(connection, other):
@@ -151,7 +221,9 @@ async def async_generator(*_):
     yield
 
 
-@pytest.mark.parametrize("function", [coroutine, generator, async_generator, lambda *_: generator()])
+@pytest.mark.parametrize(
+    "function", [coroutine, generator, async_generator, lambda *_: generator(), lambda *_: (it for it in ())]
+)
 def test_a_function_that_would_run_after_its_transaction_is_refused(connection, other, run, function):
     calls = [lambda: connection.run_transaction(function), connection.transaction()(function)]
     if function is not coroutine:

@@ -16,7 +16,7 @@ def finished(result: T) -> T:
     if isinstance(result, Coroutine):
         result.close()
         raise TypeError("the transaction's function has returned a coroutine: use libdqlitepy.aio, and await each call")
-    if isinstance(result, AsyncGeneratorType) or (isinstance(result, GeneratorType) and result.gi_code.co_name != "<genexpr>"):
+    if isinstance(result, AsyncGeneratorType | GeneratorType):
         raise TypeError("a generator would run after its transaction: return a list, or put transaction() inside the generator")
     return result
 

@@ -17,7 +17,7 @@ from libdqlitepy._library import check, lib
 from libdqlitepy._sql.inquiries import schema_says_fail
 from libdqlitepy._sql.statement import Statement, says_fail
 from libdqlitepy._turns import callers, levels, messages
-from libdqlitepy._turns.repeat import Repeats, refuse_open_transaction
+from libdqlitepy._turns.repeat import Repeats
 from libdqlitepy._turns.rules import DROP, END, PROBE, Verdict
 from libdqlitepy._turns.scopes import Block, Call, Level, Scope
 
@@ -32,7 +32,6 @@ class Transactions(Session):
             if verdict is END or not (yield from self._offer_lock()):
                 yield from self._end_empty(tells=not call.ends_losses)
         if verdict is DROP:
-            self._turns.has_dropped = call.purpose != "commit"  # the program may ignore the error of a helper
             yield from self._surely(self._rollback)
             self._turns.finish(self._session, True)
             raise errors.ProgrammingError(messages.DROPPED)
@@ -204,7 +203,8 @@ class Transactions(Session):
     @procedure
     def _begin_attempt(self, repeats: Repeats) -> Steps[None]:
         self._send_early()
-        refuse_open_transaction(self._in_transaction, "run_transaction")
+        if self._in_transaction:
+            raise errors.ProgrammingError(messages.ALREADY_OPEN.format("run_transaction"))
         levels.refuse_late_member(self._turns.scopes.current())
         self._turns.repeats = repeats
         self._turns.note_exclusive(is_open=True)
@@ -245,7 +245,8 @@ class Transactions(Session):
     @procedure
     def _commit_whole(self, whole: Whole) -> Steps[None]:
         self._send_early()
-        refuse_open_transaction(self._in_transaction, "run_whole")
+        if self._in_transaction:
+            raise errors.ProgrammingError(messages.ALREADY_OPEN.format("run_whole"))
         if not whole.only_reads:
             levels.refuse_late_member(self._turns.scopes.current())
         self._has_unprotected_read = False

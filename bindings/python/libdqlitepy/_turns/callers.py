@@ -30,14 +30,9 @@ def task() -> Caller | None:
 
 
 def context_of(task: Any) -> Context | None:
-    if get_context := getattr(task, "get_context", None):
-        candidates = [get_context()]
-    else:  # before Python 3.12
-        candidates = [getattr(task, "_context", None), *gc.get_referents(task)]
-    for candidate in candidates:
-        if type(candidate) is Context:
-            return candidate
-    return None
+    get_context = getattr(task, "get_context", None)  # since Python 3.12
+    candidates = [get_context()] if get_context else [getattr(task, "_context", None), *gc.get_referents(task)]
+    return next(iter([it for it in candidates if type(it) is Context]), None)
 
 
 class Flow:
@@ -50,7 +45,7 @@ class Flow:
     task: Caller | None
     thread: int
     thread_lives: Caller  # since Python 3.14, the Thread object of an ended thread keeps its context
-    context: Caller | None  # of its task
+    context: Caller | None  # of its task or job
     ref: Caller
 
 
@@ -63,7 +58,8 @@ def flow() -> Caller:
     known, asyncio = _flow.get(), sys.modules.get("asyncio")
     # As `running_task`, without the cost of a call.
     if not (running := asyncio and hasattr(asyncio, "current_task") and asyncio._get_running_loop() and asyncio.current_task()):
-        if known and not known.task and known.thread == threading.get_ident() and known.thread_lives():
+        is_stale = known and known.context and known.context() is None  # asgiref copies a job's variables to the next
+        if known and not is_stale and not known.task and known.thread == threading.get_ident() and known.thread_lives():
             return known.ref
     elif known and known.task and known.task() is running:
         return known.ref
@@ -72,18 +68,26 @@ def flow() -> Caller:
     context = context_of(running) if running else None
     # A notebook's cells are tasks that run one after another in the very same context.
     if context is None or not (known and known.context and known.context() is context and has_ended(known.ref)):
-        _flow.set(known := Flow())
+        token = _flow.set(known := Flow())  # only this reveals the context; a plain thread's or greenlet's is not "entered"
+        context = context if running else next(filter(_is_entered, gc.get_referents(token)), None)
     known.task, known.context = weakref.ref(running) if running else None, None if context is None else weakref.ref(context)
     known.thread_lives = weakref.ref(vars(_of_thread).setdefault("sign", Flow()))
     known.thread, known.ref = threading.get_ident(), weakref.ref(known)
     return known.ref
 
 
+def _is_entered(context: object) -> bool:
+    try:
+        return type(context) is Context and context.run(bool)
+    except RuntimeError:
+        return True
+
+
 def has_ended(flow: Caller | None) -> bool:
     if not (it := flow and flow()):
         return True
     if not it.task:
-        return not it.thread_lives()
+        return not it.thread_lives() or bool(it.context and not _is_entered(it.context()))  # a traceback keeps a job's context
     return not (running := it.task()) or running.done()
 
 
@@ -111,6 +115,12 @@ def task_or_thread() -> Caller:
     """Unlike a flow, a thread outlasts its jobs."""
     own = flow()() if running_task() else None
     return (own and own.task) or weakref.ref(threading.current_thread())
+
+
+def living() -> list[Caller]:
+    """Lists the tasks of the caller's event loop, and the threads except that loop's. A thread stands for its other tasks."""
+    tasks, own = sys.modules["asyncio"].all_tasks() if running_task() else (), threading.current_thread()
+    return [weakref.ref(it) for it in (*tasks, *threading.enumerate()) if not (tasks and it is own)]
 
 
 def forget_ended(records: dict[Caller, Any]) -> None:

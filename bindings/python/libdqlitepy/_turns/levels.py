@@ -29,7 +29,7 @@ def plan(turns: Ownership, level: Level, *, in_transaction: bool) -> None:
     parent = level.parent = running if isinstance(running, Level) and not running.is_left else parent.live()
     # A savepoint in any other transaction would report success for changes that nobody may ever commit.
     if in_transaction and not (parent is turns.owner and (isinstance(parent, Level) or turns.repeats)):
-        raise errors.ProgrammingError(messages.ALREADY_OPEN)
+        raise errors.ProgrammingError(messages.ALREADY_OPEN.format("this call"))
     if isinstance(parent, Level) and parent.read_only and not level.read_only:
         raise read_only_error()
     level.is_nested = in_transaction

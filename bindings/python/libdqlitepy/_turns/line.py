@@ -7,7 +7,7 @@ from libdqlitepy._sql.statement import kind_of
 from libdqlitepy._turns import callers, levels, messages, rules
 from libdqlitepy._turns.membership import continued
 from libdqlitepy._turns.ownership import Ownership
-from libdqlitepy._turns.rules import FAIL, RUN, SKIP, SPARE, WAIT, Verdict
+from libdqlitepy._turns.rules import DROP, FAIL, RUN, SKIP, SPARE, WAIT, Verdict
 from libdqlitepy._turns.scopes import Block, Call, Level, Purpose, Scope
 
 # Waiters also look by themselves, for an owner that has ended, a closed connection or a signal. The second time keeps a long
@@ -28,10 +28,8 @@ class Turns(Ownership):
         """Whether `rules` would surely let a call run, so that it need not ask."""
         if self._woken or scope.is_left or scope.is_lost or scope.snapshot or self.untold or self.empty.members:
             return False
-        if self.has_dropped:
-            return False
-        if self.owner:
-            return self.owner is scope and purpose != "begin"
+        if self.heirs or self.owner:
+            return self.owner is scope and purpose != "begin" and not self.heirs
         return _steps.in_transaction(session) == 0 or (purpose != "begin" and self.writer is callers.flow())
 
     def new_call(
@@ -70,8 +68,16 @@ class Turns(Ownership):
         if verdict is WAIT or (verdict is RUN and self._is_queued(call, in_transaction)):
             self._enqueue(call, scope, in_transaction)
             return WAIT
+        # The caller that finds an ended flow's changes may be a stranger, so its error or rollback settles nothing for others.
+        if (verdict is DROP or call.purpose == "rollback") and rules.row_of_transaction(self, call, in_transaction) == "left":
+            self.heirs = dict.fromkeys([*(it for it, owes in self.heirs.items() if owes and it()), *callers.living()], True)
+            self.unclaimed += 1
+        elif verdict is DROP and not self.is_heir(call):
+            self.unclaimed -= 1
+        if self.heirs and (call.purpose == "commit" if verdict is DROP else call.purpose == "rollback" or call.ends_losses):
+            callers.forget_ended(self.heirs)
+            self.heirs.update(dict.fromkeys(call.callers, False))
         if call.purpose == "rollback" and verdict in (RUN, SKIP):
-            self.has_dropped = False
             if scope.snapshot:
                 scope.snapshot.lose()
             elif isinstance(scope, Block) and not (call.scope.is_left and verdict is SKIP) and not self.is_member(scope):

@@ -2,7 +2,7 @@
 
 BLOCK_LOST = (
     "a failed statement, a generator or another caller has rolled this block's changes back: leave the block or call "
-    "rollback(), and begin again"
+    "rollback(), and begin again. Run a whole server inside contextlib.closing(db), and not inside `with db:`"
 )
 LEVEL_LOST = "the transaction has ended before its block, by rollback(), close(), a generator or a statement: leave the block"
 LATE = (
@@ -22,7 +22,7 @@ ROWS_LOST = (
     "FAIL had kept; this call changed nothing. Call commit() or rollback() after such a failure"
 )
 ENDS_ITSELF = "transaction() commits at the end of its block, and rolls back after an exception: do not end it inside"
-ALREADY_OPEN = "this call begins a transaction of its own: commit or roll back the open one first"
+ALREADY_OPEN = "{} begins a transaction of its own: commit or roll back the open one first"
 NOT_ALONE = "a task of a `with` block cannot commit the changes of others, so the block has failed: let the block commit"
 
 _HAND_OVER = (
@@ -34,5 +34,8 @@ NEEDS_THREAD = (
     "Use libdqlitepy.aio in tasks, and a separate connection in signal handlers and finalizers. " + _HAND_OVER
 )
 TIMED_OUT = "the transaction of another thread or task kept the connection busy for {:g} s; nothing was changed. " + _HAND_OVER
-DROPPED = "a thread, task or job has ended without commit() or rollback(), so the transaction was rolled back. " + _HAND_OVER
+DROPPED = (
+    "a thread, task or job has ended without commit(), or its block has rolled back, so its changes are lost. If it did "
+    "not work for you, call rollback() and repeat your transaction. To correct that caller: " + _HAND_OVER
+)
 DISCARDED = "the connection has ended with uncommitted changes of another thread or task. " + _HAND_OVER

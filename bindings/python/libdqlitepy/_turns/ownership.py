@@ -11,7 +11,7 @@ from libdqlitepy._turns import callers, messages
 from libdqlitepy._turns.empty import EmptyTransaction
 from libdqlitepy._turns.membership import Membership
 from libdqlitepy._turns.repeat import Repeats
-from libdqlitepy._turns.scopes import Block, Level, Scope, read_only_error
+from libdqlitepy._turns.scopes import Block, Call, Level, Scope, read_only_error
 
 
 class Ownership:
@@ -30,7 +30,10 @@ class Ownership:
         """The flow of the latest call that could begin a transaction. This flow owns an open one that no scope owns."""
         self.hidden_writer: callers.Caller | None = None  # whose transaction `in_transaction` has denied to another flow
         self._exclusive = 0  # grows at the start and the end of each transaction that nobody may join, and so is odd inside
-        self.has_dropped = False  # the changes of an ended flow, which the next commit may mean
+        self.heirs: dict[
+            callers.Caller, bool
+        ] = {}  # whose commit may mean dropped changes, until its own rollback or failed commit
+        self.unclaimed = 0  # how many empty commits may mean such changes, even from flows that started later
         self.repeats: Repeats | None = None  # of the run_transaction whose transaction is open
         self.untold: dict[callers.Caller, str] = {}
         """The error for the next call of each thread or task that has lost changes outside its calls."""
@@ -53,7 +56,7 @@ class Ownership:
             self._exclusive += 1
 
     def shows_transaction(self, is_open: Callable[[], bool]) -> bool:
-        """Whether the caller has the open transaction. One whose writer has ended concerns everybody.
+        """Whether the caller has the open transaction.
 
         The caller lacks the lock, so other threads may begin and end transactions between any two lines.
         """
@@ -70,7 +73,7 @@ class Ownership:
             return False
         if self.empty.is_open:
             return callers.flow() in self.empty.failed
-        if writer is callers.flow() or (callers.has_ended(writer) and is_open() and writer is self.writer):
+        if writer is callers.flow():
             return True
         self.hidden_writer = writer
         return False
@@ -86,6 +89,9 @@ class Ownership:
     def may_rely_on_lock(self, scope: Scope) -> bool:
         """Whether a later change in the empty transaction may depend on what this scope reads."""
         return (isinstance(scope, Level) and scope.read_only) or not self.has_own_transaction(scope)
+
+    def is_heir(self, call: Call) -> bool:
+        return any(map(self.heirs.get, call.callers))
 
     def note_stop(self) -> None:
         """Follows a cancellation or an interrupt, which may have ended the transaction."""
@@ -105,10 +111,8 @@ class Ownership:
         self.note_change()
 
     def _note_ending(self, sql: str) -> None:
-        ending = ending_of(sql)
-        if ending == "ROLLBACK" and not isinstance(self.running, Level):
+        if (ending := ending_of(sql)) == "ROLLBACK" and not isinstance(self.running, Level):
             self.note_rollback()
-            self.has_dropped = False
         elif ending:
             self.check_commit(is_certain=bool(plain_ending_of(sql)))
 
@@ -173,10 +177,12 @@ class Ownership:
         self._pass_empty()
         if isinstance(block := self.outermost(), Block):
             block.is_lost |= block is not self.running or self._would_end_for_others(block)
+            if not (block.has_failed or self.allows_handover):  # its tasks may outlast it
+                self.heirs.update(dict.fromkeys(block.writers - {callers.flow(), block.flow}, True))
 
     def ending_after_failure(self, sql: object) -> str | None:
         """Returns the verb of a plain COMMIT, END or ROLLBACK whose transaction the driver may have ended."""
-        return plain_ending_of(sql) if (self.untold or self.empty.members) and isinstance(sql, str) else None
+        return plain_ending_of(sql) if (self.untold or self.empty.members or self.heirs) and isinstance(sql, str) else None
 
     def is_loss_pending(self, ending: str) -> bool:
         """Whether this COMMIT or ROLLBACK means a transaction that the driver has ended. Lost changes allow only the second."""
@@ -202,7 +208,7 @@ class Ownership:
             if message:
                 self.untold[caller] = message
             raise
-        self.has_dropped = False
+        self.heirs, self.unclaimed = {}, 0
         self.forget_losses()
 
     def tell_loss(self) -> None:

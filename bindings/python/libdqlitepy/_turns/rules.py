@@ -54,34 +54,36 @@ _TABLE = {
 
 def decide(turns: Ownership, call: Call, *, in_transaction: bool) -> Verdict:
     column = "no end" if has_nothing_to_end(turns, call, in_transaction) else call.purpose
-    return _TABLE[_row(turns, call, in_transaction)][_COLUMNS.index(column)]
+    row, scope = row_of_transaction(turns, call, in_transaction), call.scope.live()
+    if call.purpose == "commit" and call.wake and row in ("free", "own", "empty") and not turns.has_own_transaction(scope):
+        is_late_heir = turns.unclaimed and row == "free" and scope is turns.outside and call.flow not in turns.heirs
+        row = "left" if is_late_heir or turns.is_heir(call) else row
+    return _TABLE[row][_COLUMNS.index(column)]
 
 
 def has_nothing_to_end(turns: Ownership, call: Call, in_transaction: bool) -> bool:
     """Changes from outside blocks count, because the block's own threads may have made them."""
     if call.purpose not in ("commit", "rollback") or not isinstance(scope := call.scope.live(), Block):
         return False
-    if turns.has_dropped or _has_ended(turns, scope, call) or (call.purpose == "commit" and scope.waiters not in ([], [call])):
+    has_waiters = call.purpose == "commit" and scope.waiters not in ([], [call])
+    if has_waiters or turns.is_heir(call) or _has_ended(turns, scope, call):
         return False
     return turns.outermost() not in (scope, scope.acts_for) if turns.owner else not in_transaction
 
 
-def _row(turns: Ownership, call: Call, in_transaction: bool) -> str:
+def row_of_transaction(turns: Ownership, call: Call, in_transaction: bool) -> str:
     scope, owner = call.scope.live(), turns.owner
     if _has_ended(turns, scope, call):
         return "own has ended"
     if scope.snapshot:
         return "own snapshot"
     if isinstance(owner, Level):
-        row = _row_of_level(turns, owner, call)
-    elif owner and (in_transaction or isinstance(scope, Block)):
-        row = _row_of_block(turns, owner, call)
-    elif not in_transaction:
-        row = "beginning" if call.is_locked_out else "free"
-    else:
-        row = _row_of_empty(turns, call) if turns.empty.is_open else _row_of_flow(turns, call)
-    means_dropped = turns.has_dropped and call.purpose == "commit" and not turns.has_own_transaction(scope)
-    return "left" if means_dropped and call.wake and row in ("free", "own", "empty") else row
+        return _row_of_level(turns, owner, call)
+    if owner and (in_transaction or isinstance(scope, Block)):
+        return _row_of_block(turns, owner, call)
+    if not in_transaction:
+        return "beginning" if call.is_locked_out else "free"
+    return _row_of_empty(turns, call) if turns.empty.is_open else _row_of_flow(turns, call)
 
 
 def _row_of_level(turns: Ownership, owner: Level, call: Call) -> str:
@@ -139,7 +141,7 @@ def refusal(call: Call) -> errors.Error:
         return errors.ProgrammingError(messages.LATE)
     if scope.is_lost:
         return scope.loss()
-    if message := {"begin": messages.ALREADY_OPEN, "commit": messages.ENDS_ITSELF}.get(call.purpose):
+    if message := {"begin": messages.ALREADY_OPEN.format("this call"), "commit": messages.ENDS_ITSELF}.get(call.purpose):
         return errors.ProgrammingError(message)
     return read_only_error()
 
@@ -148,6 +150,6 @@ def purpose_of(turns: Ownership, sql: str, scope: Scope) -> Purpose:
     kind = kind_of(sql)
     if kind.reads or (scope.snapshot and kind.verb in ("PRAGMA", "EXPLAIN", "") and not kind.writes):
         return "read" if scope.snapshot or not kind.has_counters else "call"
-    if kind.verb in ("COMMIT", "END") and turns.has_dropped and not isinstance(scope, Level):
+    if kind.verb in ("COMMIT", "END") and turns.heirs and not isinstance(scope, Level):
         return "commit"
     return "commit" if scope.snapshot and kind.verb in ("COMMIT", "END", "ROLLBACK") else "change"
