@@ -18,7 +18,7 @@ from libdqlitepy._library import Handle, check, lib
 from support import wire
 from support.harness import Cluster
 from support.seeds import chosen_seed
-from support.sharing import Interpreter
+from support.sharing import Interpreter, Raised
 from support.storage import HELD_LOG, faulty_disk, stored
 from support.waiting import wait_until
 
@@ -290,8 +290,9 @@ def test_a_frozen_holder_loses_its_early_lock(tmp_path):
                 write = scene.start(whole, scene.plain, insert(2))
                 wait_until(lambda: "on its host does not answer" in cluster[1].log(), 20)
         assert write.result() == [([], 2, 1)]
-        host("c.execute('COMMIT')")
-        assert values(scene.plain) == [1, 2, 9]
+        with pytest.raises(Raised, match="TransactionLostError.*another writer has committed"):
+            host("c.execute('COMMIT')")
+        assert values(scene.plain) == [1, 2]
 
 
 @pytest.mark.parametrize("last", ["whole", "limited", "open", "error"])

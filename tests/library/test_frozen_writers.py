@@ -1,4 +1,4 @@
-"""A frozen host loses the write lock to waiting writers, and its transactions continue after the thaw. A slow one keeps it."""
+"""A frozen host loses the write lock to waiting writers, and its transactions fail if those commit. A slow one keeps the lock."""
 
 import random
 import sqlite3
@@ -17,6 +17,8 @@ from .open_hosts import Hosts, frozen
 from .random_calls import ALL, FLOOD, SCHEMA, SEEDS, TABLES, expect, random_call
 
 LOCK = "c = connect('a.db'); c.executescript('BEGIN; INSERT INTO t VALUES (1)')"
+NO_CHANGE = "DELETE FROM log WHERE id = -3"  # needs the lock too
+OVERTAKEN = "TransactionLostError.*another writer has committed"
 
 
 @pytest.fixture
@@ -52,7 +54,7 @@ class Transaction:
             if "OR ROLLBACK" not in call[1]:
                 self.run(*call)
         self.run("execute", "INSERT INTO log VALUES (-1)", (), 0)
-        self.write = dice.choice(["INSERT INTO log VALUES (-2)", f"INSERT INTO t (k) VALUES ({dice.randrange(60)})"])
+        self.write = dice.choice(["INSERT INTO log VALUES (-2)", f"INSERT INTO t (k) VALUES ({dice.randrange(60)})", NO_CHANGE])
 
     def run(self, *call):
         method, sql, values, _ = call
@@ -67,18 +69,19 @@ class Transaction:
     def finish(self):
         self.model.rollback()
         self.model.execute(self.write)
-        if is_same := all(expect(self.model, *call) == seen for call, seen in self.calls):
+        is_same = all(expect(self.model, *call) == seen for call, seen in self.calls)
+        if survives := self.write == NO_CHANGE:
             self.run("execute", self.end, (), ALL)
         else:
-            with pytest.raises(Raised, match="TransactionLostError.*another result"):
+            with pytest.raises(Raised, match=OVERTAKEN if is_same else "TransactionLostError.*another result"):
                 self.process(f"{self.name}.execute({self.end!r})")
             self.model.rollback()
         assert all(self.other.execute(sql).fetchall() == self.model.execute(sql).fetchall() for sql in TABLES)
-        return is_same
+        return survives
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, SEEDS // 2))])
-def test_a_thawed_transaction_fails_only_if_a_result_differs(hosts, seed):
+def test_a_thawed_transaction_fails_only_if_another_has_committed(hosts, seed):
     dice = random.Random(chosen_seed(seed))
     workers = [hosts.followers[0], hosts.worker(hosts.followers[0].address)]
     transactions = [Transaction(hosts, dice.choice(workers), f"db{number}", dice) for number in range(12)]
@@ -116,10 +119,10 @@ def test_a_host_freezes_amid_rows(hosts, other):
     follower(f"{LOCK}; rows = c.execute({FLOOD!r})")
     wait_until(lambda: any(it.state == "sending" for it in hosts.client.sessions().sessions))
     with frozen(follower):
-        other.execute("INSERT INTO t VALUES (2)")
+        other.execute("DELETE FROM t WHERE id = 2")  # takes the lock, and changes nothing
     assert follower("len(rows.fetchall())") == 5
     follower("c.execute('COMMIT')")
-    assert ids(other) == [1, 2]
+    assert ids(other) == [1]
 
 
 @pytest.mark.long
@@ -157,8 +160,9 @@ def test_a_member_keeps_the_lock_until_it_freezes_even_if_it_then_becomes_a_spar
     with frozen(follower):
         hosts.client.assign(members[follower.address].id, libdqlitepy.SPARE)
         hosts.connect("a.db").execute("INSERT INTO t VALUES (2)")
-    follower("c.execute('COMMIT')")
-    assert ids(other) == [1, 2]
+    with pytest.raises(Raised, match=OVERTAKEN):
+        follower("c.execute('COMMIT')")
+    assert ids(other) == [2]
 
 
 @pytest.mark.long

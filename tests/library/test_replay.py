@@ -78,6 +78,7 @@ LOCKS = [
     "BEGIN; INSERT INTO mark VALUES (0); DELETE FROM mark",
     "BEGIN; DELETE FROM mark RETURNING m",
     "BEGIN; INSERT INTO t VALUES (1, 1)",
+    "BEGIN; UPDATE t SET a = json('{')",
     "SAVEPOINT s; SELECT * FROM mark; DELETE FROM mark",
 ]
 

@@ -30,7 +30,7 @@ ALWAYS_IN_CI = (
     "tests/library/test_corrected_parameters.py",
     "tests/library/test_corrected_transactions.py",
     "tests/library/test_damaged_member.py::test_any_damage",
-    "tests/library/test_frozen_writers.py::test_a_thawed_transaction_fails_only_if_a_result_differs[0]",
+    "tests/library/test_frozen_writers.py::test_a_thawed_transaction_fails_only_if_another_has_committed[0]",
     "tests/library/test_joined_requests.py::test_random_transactions[",
     "tests/library/test_packed_log_faults.py::test_a_switch_is_interrupted",
     "tests/library/test_random_pools.py",

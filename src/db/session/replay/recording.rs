@@ -12,8 +12,9 @@ use crate::db::sql::{Kind as Sql, Statement};
 use crate::error::Result;
 use crate::wire::Value;
 
-/// SQLite's code for a violated constraint. The transaction keeps the write lock after it.
-const CONSTRAINT: i32 = 19;
+/// The codes with which a write fails before it has the lock: the session's own errors, BUSY, READONLY and AUTH. SQLITE_ERROR is
+/// not among them, because a statement that fails while it runs has that code too, and keeps the lock.
+const BEFORE_THE_LOCK: [i32; 4] = [0, 5, 8, 23];
 
 /// Lets a call hash the rows that it receives.
 pub(in crate::db::session) fn before(session: &mut Session, call: &mut Call<'_>) {
@@ -56,7 +57,7 @@ pub(in crate::db::session) fn after(
     let has_run = done
         .as_ref()
         .err()
-        .is_none_or(|it| it.sqlite_code() & 0xff == CONSTRAINT);
+        .is_none_or(|it| !BEFORE_THE_LOCK.contains(&(it.sqlite_code() & 0xff)));
     open.fingerprint = kept_fingerprint(open.fingerprint, session.leader.fingerprint());
     // Only a RESULT tells of the lock, so it is assumed after rows and errors.
     open.has_lock |= open.fingerprint.is_some_and(|it| it.has_lock) || (writes && has_run && !call.only_compiles());
