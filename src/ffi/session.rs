@@ -119,7 +119,8 @@ pub extern "C" fn dqlitepy_session_close(session: dqlitepy_handle) -> c_int {
 /// @param sql UTF-8 without a NUL inside
 /// @param sql_size the length of `sql` in bytes; negative: `sql` ends with a NUL
 /// @param last_insert_id_out receives the rowid of the last INSERT or REPLACE; 0 if there was no such statement or on failure;
-///   may be NULL
+///   may be NULL.
+///   After an upsert that updates, and for a table WITHOUT ROWID, that is an earlier statement's row: use RETURNING there
 /// @param rows_affected_out receives the number of rows changed by the last INSERT, REPLACE, UPDATE or DELETE; 0 if there was no
 ///   such statement or on failure; may be NULL
 /// @note Blocks until a majority has the change, for the session's timeout at most (dqlitepy_session_set_timeout).
@@ -566,7 +567,7 @@ pub extern "C" fn dqlitepy_session_set_deferred_prepare(session: dqlitepy_handle
 /// them inside a transaction. There, a DROP TABLE that has to keep other rows and would change them fails with DQLITEPY_SQL + 19.
 /// See docs/using/sql.md.
 ///
-/// With DQLITEPY_FOREIGN_KEYS_KEEP_ROWS, ALTER TABLE RENAME runs without foreign keys too. Reading PRAGMA foreign_keys,
+/// Unless a PRAGMA has switched them on, ALTER TABLE RENAME runs without foreign keys too. Reading PRAGMA foreign_keys,
 /// setting it to OFF and then to ON only restores the default, and does not count as switching them on. After a DROP TABLE
 /// that has kept rows, COMMIT can still fail for a deferred foreign key, and so can an INSERT whose rows refer to each other.
 ///

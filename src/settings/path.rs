@@ -26,7 +26,7 @@ pub(super) fn doubt_about_file(path: &Path, opener: &dyn Opener) -> Option<Strin
     (has_content && opener.read_start(SQLITE_HEADER.len())? == SQLITE_HEADER).then(|| {
         format!(
             "{} is a local file, whose data the cluster's empty database lacks. What to do: replicate it with `dqlitepy \
-             convert`, or move it away to begin empty",
+             convert`, or move it away and open the database again to begin empty",
             path.display()
         )
     })

@@ -105,9 +105,15 @@ def test_a_guarded_drop_happens_once(leader, connection, what, marker):
 
 
 def test_drops_that_change_no_other_rows_need_no_pragma(connection):
-    run(connection, "CREATE TABLE tree(id PRIMARY KEY, up REFERENCES tree ON DELETE CASCADE); INSERT INTO tree VALUES (1, NULL), (2, 1)")
+    run(
+        connection,
+        "CREATE TABLE tree(id PRIMARY KEY, up REFERENCES tree ON DELETE CASCADE); INSERT INTO tree VALUES (1, NULL), (2, 1)",
+    )
     run(connection, "CREATE VIRTUAL TABLE words USING fts5(a); INSERT INTO words VALUES ('a'); CREATE TEMP TABLE t(a)")
-    run(connection, "DROP TABLE tree; DROP TABLE words; DROP TABLE t; DROP TABLE IF EXISTS t; DROP TABLE c; DROP TABLE n; DROP TABLE p")
+    run(
+        connection,
+        "DROP TABLE tree; DROP TABLE words; DROP TABLE t; DROP TABLE IF EXISTS t; DROP TABLE c; DROP TABLE n; DROP TABLE p",
+    )
     assert rows(connection, "SELECT name FROM sqlite_master") == []
 
 
@@ -140,12 +146,15 @@ def test_a_request_outlasts_the_connection(leader, connection, what, marker):
     run(connection, "BEGIN; {off}; COMMIT")
     leader.proxy.lose(what, marker)
     run(connection, REBUILD)
-    assert (leader.proxy.fault, rows(connection, CHILDREN), rows(connection, "PRAGMA foreign_keys")) == (None, KEPT, [(1,)])
+    # The statement after the rename switches foreign keys on again.
+    assert (rows(connection, CHILDREN), leader.proxy.fault, rows(connection, "PRAGMA foreign_keys")) == (KEPT, None, [(1,)])
 
 
-def test_references_do_not_follow_a_table_that_is_moved_aside(connection):
-    set_mode(connection, KEEP_ROWS)
-    run(connection, "PRAGMA legacy_alter_table = ON; BEGIN; {off}; ALTER TABLE p RENAME TO old; COMMIT")
+@pytest.mark.parametrize("pragma", ["{off};", ""])
+@pytest.mark.parametrize("mode", [DEFAULT, KEEP_ROWS])
+def test_references_do_not_follow_a_table_that_is_moved_aside(connection, mode, pragma):
+    set_mode(connection, mode)
+    run(connection, f"PRAGMA legacy_alter_table = ON; BEGIN; {pragma} ALTER TABLE p RENAME TO old; COMMIT")
     assert rows(connection, "SELECT [table] FROM pragma_foreign_key_list('c')") == [("p",)]
 
 

@@ -6,10 +6,10 @@ use crate::db::sql::{Kind as Sql, Statement, Variant};
 /// The statements that a session runs without foreign keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum ForeignKeyMode {
-    /// DROP TABLE, while the latest PRAGMA has said OFF.
+    /// DROP TABLE, while the latest PRAGMA has said OFF. Renames are as under `KeepRows`.
     #[default]
     Default,
-    /// DROP TABLE, unless a PRAGMA has switched foreign keys on.
+    /// DROP TABLE and renames, unless a PRAGMA has switched foreign keys on.
     KeepRows,
     /// All statements.
     Off,
@@ -84,9 +84,9 @@ impl ForeignKeys {
         match self.mode {
             // The caller's PRAGMA sets the state that is restored later.
             ForeignKeyMode::Off => statement.requests_foreign_keys().is_none(),
-            _ if !self.keep_rows() => false,
             // With foreign keys, references follow a table that is moved aside, in spite of PRAGMA legacy_alter_table.
-            ForeignKeyMode::KeepRows if statement.renames() => true,
+            _ if statement.renames() => self.is_requested_off || !self.is_switched_on,
+            _ if !self.keep_rows() => false,
             _ => statement.variant == Variant::WithoutForeignKeys || statement.drops_table(),
         }
     }

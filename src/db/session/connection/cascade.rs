@@ -25,8 +25,8 @@ const SCHEMA_COUNTS: &str = "WITH t AS (SELECT name FROM main.sqlite_master WHER
 
 const CONSTRAINT_FOREIGNKEY: i32 = 787;
 
-pub(super) const CHOOSE: &str = "To keep them, as for the rebuild of a table, first run PRAGMA foreign_keys = OFF. To let them \
-    change, run PRAGMA foreign_keys = ON outside a transaction";
+pub(super) const CHOOSE: &str = "To keep them, as for the rebuild of a table, run PRAGMA foreign_keys = OFF before BEGIN. To \
+    let them change, run PRAGMA foreign_keys = ON outside a transaction";
 pub(super) const OLD_LEADER: &str = "A leader that runs go-dqlite cannot switch foreign keys off inside a transaction: run PRAGMA \
     foreign_keys = OFF before the transaction";
 
