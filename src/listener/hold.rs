@@ -22,6 +22,7 @@ pub(crate) struct Hold {
     /// None if clients are not blocked. Otherwise the name of the only database that they may open, or an empty string if all
     /// databases are blocked.
     exception: Mutex<Option<String>>,
+    has_begun: AtomicBool,
     is_unchecked: AtomicBool,
     /// The code and the message with which every request fails.
     refusal: Option<(u64, String)>,
@@ -47,6 +48,12 @@ impl Hold {
     /// Blocks clients from opening any database except `exception`.
     pub(crate) fn begin(&self, exception: &str) {
         *self.exception.lock() = Some(exception.to_owned());
+        self.has_begun.store(true, Ordering::Release);
+    }
+
+    /// Returns true if this process restores the node's databases, or has restored them.
+    pub(crate) fn has_begun(&self) -> bool {
+        self.has_begun.load(Ordering::Acquire)
     }
 
     pub(crate) fn is_on(&self) -> bool {

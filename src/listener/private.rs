@@ -53,7 +53,9 @@ impl Private {
 
     pub(super) fn refusal(&self) -> String {
         let reason = self.obstacle().unwrap_or_else(|| {
-            format!("it has no certificate, and serves only its own user and root. What to do: connect as one of them. {OTHER_WAYS}")
+            format!(
+                "without TLS, it serves only its own user and root. What to do: connect as one of them. {OTHER_WAYS}"
+            )
         });
         format!("{IS_PRIVATE}: {reason}")
     }
@@ -62,9 +64,10 @@ impl Private {
         net::peer_user(client).is_some_and(|user| self.users.contains(&user))
     }
 
-    /// A closed connection has no user. A node that was suspended finds those of the other members in its queue.
+    /// Returns true only for a known stranger. The kernel names no user for a connection that is closed or closing, as those of
+    /// a member that stops.
     pub(super) fn is_worth_logging(&self, refused: &Socket) -> bool {
-        self.obstacle.is_some() || net::peer_user(refused).is_some()
+        self.obstacle.is_some() || net::peer_user(refused).is_some_and(|user| !self.users.contains(&user))
     }
 
     /// Takes the same time wherever the keys differ.

@@ -769,7 +769,10 @@ def test_a_list_that_leads_into_another_cluster(cluster):
         node.kill()
     first.wipe()
     first.list = None
-    first.start()
+    # While the new node is empty, the spare would make it stop.
+    spare.worker.pause()
+    first.start().open_db().exec("CREATE TABLE theirs(a)")
+    spare.worker.resume()
     assert made.find_leader(first.address) is first
     reply = made.watch("leader", spare.address)
     assert reply.code == NOLEADER and f"{first.address}: belongs to another cluster" in reply.error, str(reply)

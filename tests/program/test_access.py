@@ -4,7 +4,9 @@ import json
 import os
 import re
 import shutil
+import socket
 import sqlite3
+import struct
 import subprocess
 import sys
 from contextlib import closing, suppress
@@ -12,7 +14,7 @@ from pathlib import Path
 from urllib.parse import urlencode
 
 import pytest
-from support import PROGRAM, ROOT, wait_until, wire
+from support import PROGRAM, ROOT, host_and_port, wait_until, wire
 from support.godqlite import Demo
 from support.harness import Cluster
 from support.network import Namespaces, call_in
@@ -232,7 +234,23 @@ def test_a_certificate_means_tls_only(host, way):
 def test_a_move_to_tls_does_not_open_a_private_node(host):
     install_certificate(host)
     restart(host, "serve", tls_plain="yes")
-    assert refusal(host.address) == "" and PRIVATE in refusal(host.address, STRANGER)
+    assert refusal(host.address) == "" and f"{PRIVATE}: without TLS" in refusal(host.address, STRANGER)
+    restart(host, "serve", tls_plain="yes", require_tls="no")
+    assert refusal(host.address, STRANGER) == ""
+
+
+def test_a_peer_that_has_closed_is_not_logged_as_a_stranger(host):
+    restart(host, "serve")
+    host.worker.pause()
+    try:
+        with socket.create_connection(host_and_port(host.address)) as peer:
+            peer.sendall(struct.pack("<QIBBHQ", 1, 1, wire.LEADER, 0, 0, 0))
+    finally:
+        host.worker.resume()
+    # The listener takes requests in turn.
+    assert refusal(host.address) == ""
+    host.stop()
+    assert PRIVATE not in host.log()
 
 
 def test_the_check_fails_while_a_certificate_is_unused(host):

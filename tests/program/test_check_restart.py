@@ -91,7 +91,7 @@ def test_a_link_must_still_lead_to_the_data(tmp_path, way):
 
 
 @pytest.mark.parametrize("harm", ["damaged", "deleted"])
-@pytest.mark.parametrize("occasion", ["check", "writes"])
+@pytest.mark.parametrize("occasion", ["check", "writes", "stop"])
 def test_a_running_node_writes_its_id_again(node, harm, occasion):
     server, before = node[1], status(node)["cluster_id"]
     damage_id(server.dir)
@@ -100,10 +100,13 @@ def test_a_running_node_writes_its_id_again(node, harm, occasion):
             file.unlink()
     if occasion == "check":
         ok("status", "--check", node.list)
+    elif occasion == "stop":
+        server.stop()
     else:
         write = "CREATE TABLE t (a); DROP TABLE t"
         wait_until(lambda: ok("--create", node.list, "app.db", write) or "is written again" in server.log(), 10, server.log)
-    server.kill()
+    if server.alive:
+        server.kill()
     start(server)
     assert status(node)["cluster_id"] == before
 

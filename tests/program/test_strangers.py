@@ -495,6 +495,61 @@ def test_a_first_host_without_a_list_fails_the_check_and_founds_no_second_cluste
             assert "order" in output("empty again", "app.db", READ)
 
 
+def leave_directories(addresses):
+    """Runs a cluster, backs it up and kills all members. Returns the option with its list."""
+    listed = ["--cluster", ",".join(addresses)]
+    with contextlib.ExitStack() as stack:
+        for number, address in enumerate(addresses):
+            stack.enter_context(running(f"old{number}.log", "serve", f"old{number}", "--address", address, *listed))
+        wait_until(lambda: run("status", "--check", listed[1]).returncode == 0, 30)
+        fill("old0", "old")
+        output("backup", "old0", "store")
+    return listed
+
+
+@pytest.mark.usefixtures("isolated")
+@pytest.mark.parametrize(("size", "is_rebuilt"), [(3, False), (3, True), (2, False), (2, True)])
+def test_a_service_yields_only_to_a_cluster_that_may_be_in_use_and_that_it_has_not_replaced(size, is_rebuilt):
+    addresses, log = [free_address() for _ in range(size)], Path("new.log")
+    listed = leave_directories(addresses)
+    with contextlib.ExitStack() as stack:
+
+        def boot(number):
+            stack.enter_context(running(f"old{number}.log", "serve", f"old{number}", *listed))
+
+        service = stack.enter_context(serving("new", addresses[0], *["--restore-from", "store"] * is_rebuilt))
+        output("--create", "new", "app.db", "CREATE TABLE IF NOT EXISTS t(a); INSERT INTO t VALUES ('new')")
+        boot(1)
+        if size == 3 or is_rebuilt:
+            wait_until(lambda: "this node continues" in log.read_text(), 30, log.read_text)
+            output("new", "app.db", WRITE)
+        if size == 3:
+            boot(2)
+            wait_until(lambda: "old" in run("old1", "app.db", READ).stdout, 30)
+            said = run("status", "--check", "old1").stderr
+            assert "lists no other member" not in said
+        if is_rebuilt:
+            assert output("new", "app.db", READ).split() == ["old", "new", "stray"] and not Path("new/replaced").exists()
+        else:
+            wait_until(lambda: service.poll() is not None, 30, log.read_text)
+            assert TAKEN in log.read_text()
+
+
+@pytest.mark.usefixtures("isolated")
+@pytest.mark.parametrize("loses_id", [False, True])
+def test_a_node_that_was_forced_once_restarts_without_the_hosts_before_it(loses_id):
+    first, second = free_address(), free_address()
+    listed = ["--cluster", f"{first},{second}"]
+    with serving("shop", second, *listed, "--bootstrap", "force") as process:
+        fill("shop", "order")
+        if loses_id:
+            damage_id()
+            process.terminate()
+            process.wait(30)
+    with serving("shop", second, *listed):
+        assert "order" in output("shop", "app.db", READ)
+
+
 @pytest.mark.usefixtures("isolated")
 @pytest.mark.parametrize("kind", [11, 203], ids=["CONNECT", "PULSE"])
 def test_a_member_of_another_cluster_with_the_same_id_and_address_gets_no_raft_connection(kind):

@@ -28,7 +28,10 @@ pub fn hazards(survey: &Survey) -> Vec<Finding> {
     }
     for member in &survey.members {
         found.extend(failing_start(member));
-        found.extend(missing_list(member).filter(|_| survey.members.len() > 1));
+        // The remedy would give our list to another project.
+        let ids = member.cluster_id().zip(survey.cluster_id.as_deref());
+        let is_ours = ids.is_none_or(|(its, ours)| its == ours);
+        found.extend(missing_list(member).filter(|_| is_ours && survey.members.len() > 1));
         found.extend(ending(member).map(|text| fault(format!("the certificate of {text}"), EXPIRY_REMEDY)));
     }
     found.extend(volatile(&survey.members));

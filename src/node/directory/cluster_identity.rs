@@ -26,6 +26,8 @@ const ALONE: &str = "alone\n";
 struct Stored {
     identity: Identity,
     alone: bool,
+    /// The line of `note_turn`, or empty.
+    turn: String,
 }
 
 pub(crate) struct ClusterIdentity {
@@ -41,9 +43,13 @@ impl ClusterIdentity {
         let text = files::read_checked(dir, CLUSTER_ID).ok().flatten().unwrap_or_default();
         let alone = text.ends_with(ALONE);
         let identity = parse_file(&text).filter(|_| !alone || files::load_cluster(dir).len() <= 1);
+        let turn: String = text
+            .split_inclusive('\n')
+            .filter(|it| it.starts_with("serves "))
+            .collect();
         Self {
             dir: dir.to_owned(),
-            stored: Mutex::new(identity.map(|identity| Stored { identity, alone })),
+            stored: Mutex::new(identity.map(|identity| Stored { identity, alone, turn })),
         }
     }
 
@@ -63,10 +69,8 @@ impl ClusterIdentity {
     /// Records that this lone node may serve as the last one of `hosts`. A second member removes the record.
     pub(crate) fn note_turn(&self, hosts: &[String]) -> Result<()> {
         let stored = self.stored.lock().clone().filter(|it| it.alone);
-        stored.map_or(Ok(()), |it| {
-            let text = file_text(&it.identity, &(turn(hosts) + ALONE));
-            files::replace(&self.dir, CLUSTER_ID, &text)
-        })
+        let turn = turn(hosts);
+        stored.map_or(Ok(()), |it| self.write(Stored { turn, ..it }))
     }
 
     pub(crate) fn has_had_turn(&self, hosts: &[String]) -> bool {
@@ -125,7 +129,7 @@ impl ClusterIdentity {
 
     pub(crate) fn store_again(&self) -> Result<()> {
         let stored = self.stored.lock().clone();
-        stored.map_or(Ok(()), |it| self.store(it.identity, it.alone))
+        stored.map_or(Ok(()), |it| self.write(it))
     }
 
     pub(crate) fn set(&self, identity: Identity) -> Result<()> {
@@ -146,9 +150,15 @@ impl ClusterIdentity {
     }
 
     fn store(&self, identity: Identity, alone: bool) -> Result<()> {
-        let text = file_text(&identity, if alone { ALONE } else { "" });
+        let turn = String::new();
+        self.write(Stored { identity, alone, turn })
+    }
+
+    fn write(&self, stored: Stored) -> Result<()> {
+        let alone = if stored.alone { ALONE } else { "" };
+        let text = file_text(&stored.identity, &format!("{}{alone}", stored.turn));
         // In memory first: the next leader must see a new identity at once, or it would create another one.
-        let before = self.stored.lock().replace(Stored { identity, alone });
+        let before = self.stored.lock().replace(stored);
         files::replace(&self.dir, CLUSTER_ID, &text).inspect_err(|_| *self.stored.lock() = before)
     }
 }

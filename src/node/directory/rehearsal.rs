@@ -86,6 +86,10 @@ fn check_rights(dir: &Path, names: &[String]) -> Result<()> {
     Ok(())
 }
 
+pub(crate) fn has_intact_log(dir: &Path) -> bool {
+    RunningLog::of(dir).is_some_and(|log| log.may_change().is_ok() && matches!(lost_data(dir, &log), Ok(None)))
+}
+
 /// Describes the first file of the log or the snapshots that a start would miss.
 pub(crate) fn lost_data(dir: &Path, log: &RunningLog) -> io::Result<Option<String>> {
     let list = || files::list(dir).map_err(|error| io::Error::other(error.message()));

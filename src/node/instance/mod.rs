@@ -535,10 +535,12 @@ impl Instance {
         };
         log::info(format_args!("node {} at {} is stopping", self.me.id, self.me.address));
         let (done, wait) = mpsc::channel();
-        let there = Arc::clone(&core);
+        let (there, callbacks) = (Arc::clone(&core), Arc::clone(&self.callbacks));
         // Nobody may be waiting any more.
         let busy = DirectoryGuard::take(&self.dir);
         let thread = crate::sys::spawn("dqlite-stop", move || {
+            callbacks.restore_identity_before_stop();
+            drop(callbacks);
             let ended = end(there);
             drop(busy);
             drop(done.send(ended));

@@ -201,6 +201,8 @@ fn open(config: &Config, known: Option<Entry>, pause: Pause<'_>) -> Result<Resul
         Ok(instance) => {
             if may_be_split {
                 lone_node::await_turn(&instance, pause)?;
+            } else if plan == Plan::Bootstrap {
+                lone_node::note_founding(&instance);
             } else if plan == Plan::Restart
                 && let Ok(status) = instance.status()
                 && let Some(other) =

@@ -82,23 +82,21 @@ impl OtherCluster {
 /// learns that it must not found a cluster.
 pub(crate) fn await_turn(node: &Instance, pause: Pause<'_>) -> Result<()> {
     let (slot, mut limit) = (Arc::default(), LOOK);
-    let (me, identity) = (&node.me().address, node.callbacks().identity());
-    let earlier = listed(node).into_iter().take_while(|it| it != me);
-    let hosts: Vec<String> = earlier.chain([me.clone()]).collect();
+    let (hosts, identity) = (hosts_up_to(node), node.callbacks().identity());
     let is_forced = node.config().options.bootstrap == Bootstrap::Force;
-    let must_wait = !is_forced && hosts.len() > 1 && !identity.has_had_turn(&hosts);
+    let has_turn = hosts.len() == 1 || identity.has_had_turn(&hosts);
     loop {
         node.check()?;
         let status = name_cluster(node).and_then(|()| node.status());
         let obstacle = match status.and_then(|status| look(node, &status, limit, &slot)) {
             Ok(None) => return Ok(()),
             Ok(Some((_, Some(other)))) if other.is_certain => return Err(other.yield_to(node)),
-            Ok(Some(_)) if !must_wait => return Ok(()),
-            Ok(Some((survey, _))) => match earlier_hosts(node, &survey) {
+            Ok(Some(_)) if has_turn => return Ok(()),
+            Ok(Some((survey, _))) => match earlier_hosts(node, &survey).filter(|_| !is_forced) {
                 Some(obstacle) => obstacle,
                 None => {
                     // A full disk must not prevent the start. Without the record, the next one waits again.
-                    let _ = identity.note_turn(&hosts);
+                    let _ = node.callbacks().note_turn(&hosts);
                     return Ok(());
                 }
             },
@@ -114,6 +112,22 @@ pub(crate) fn await_turn(node: &Instance, pause: Pause<'_>) -> Result<()> {
         limit = LONG_LOOK;
         pause(obstacle)?;
     }
+}
+
+/// Lets a node that has founded its cluster by force restart without the hosts before it.
+pub(crate) fn note_founding(node: &Instance) {
+    let hosts = hosts_up_to(node);
+    if hosts.len() > 1 && node.config().options.bootstrap == Bootstrap::Force {
+        // Without the record, the next start waits.
+        let _ = node.callbacks().note_turn(&hosts);
+    }
+}
+
+/// Returns the listed hosts before this node, and then the node.
+fn hosts_up_to(node: &Instance) -> Vec<String> {
+    let me = &node.me().address;
+    let earlier = listed(node).into_iter().take_while(|it| it != me);
+    earlier.chain([me.clone()]).collect()
 }
 
 /// Gives a cluster of one member an id if it has none, as after go-dqlite. The file `cluster-id` shows that a moved node is lone,

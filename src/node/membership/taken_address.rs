@@ -2,11 +2,16 @@
 //!
 //! That node is either the member, which has lost its disk, or belongs to another project. Nothing tells which, so it neither
 //! joins nor serves. The members cannot stop it: they only tell it, with a CONNECT request, whom to ask.
+//!
+//! One forgotten directory must not stop a service. So a node with data yields only to a cluster that has a leader, or to a pair,
+//! which cannot elect one without this address. A node that was restored from a store has replaced its members, and never yields.
 
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use crate::client::{Report, members_of};
+use crate::client::{Connector, Report};
 use crate::error::{Detail, Error, Result};
+use crate::log;
 use crate::net::Address;
 use crate::node::directory::cluster_identity;
 use crate::node::directory::files::REPLACED;
@@ -35,18 +40,45 @@ pub(super) fn tell(node: &Instance, reports: &[Report], told: &mut Option<Instan
     }
 }
 
-/// Ends this node's service and fails, if it is such a founder and the node at `peer` lists it. `lone_node` looks after a node
-/// with a list.
+fn ask(node: &Instance, address: &str) -> Option<Report> {
+    let connector = Connector::new(None, Vec::new()).secured(node.config().tls.clone());
+    let survey = connector.survey(&[address.to_owned()], Instant::now() + ANSWER, |_| false);
+    survey.ok()?.reports.pop()
+}
+
+/// A member may name a leader that is gone, so the leader has to confirm.
+fn has_leader(node: &Instance, member: &Report) -> bool {
+    let leader = member.node.leader.as_ref().filter(|it| **it != node.me().address);
+    leader.and_then(|it| ask(node, it)).is_some_and(|it| it.leads())
+}
+
+/// Ends this node's service and fails, if it is such a founder and must yield to the cluster of `peer`. `lone_node` looks after a
+/// node with a list.
 pub(super) fn check(node: &Instance, peer: &str) -> Result<()> {
     let (me, callbacks) = (&node.me().address, node.callbacks());
     if !callbacks.has_founded() || node.config().cluster.iter().any(|it| it.to_string() != *me) || !node.status()?.lone
     {
         return Ok(());
     }
-    let members = members_of(&Address::parse_peer(peer, "address")?, node.tls(), ANSWER);
-    let lists = |address: &str| members.iter().any(|it| it.address == address);
-    // `peer` may be another name of this node, or may have joined it meanwhile.
-    if !lists(me) || !lists(peer) || !node.status()?.lone || !callbacks.has_founded() {
+    // `peer` may be another name of this node.
+    let Some(other) = ask(node, peer).filter(|it| it.lists(me) && it.lists(peer)) else {
+        return Ok(());
+    };
+    let may_be_in_use = other.members.len() == 2 || has_leader(node, &other);
+    // `peer` may have joined this node meanwhile.
+    let status = node.status()?;
+    if !status.lone || !callbacks.has_founded() {
+        return Ok(());
+    }
+    if node.config().hold.has_begun() || !(status.blank || may_be_in_use) {
+        if !callbacks.has_warned_of_address.swap(true, Ordering::Relaxed) {
+            log::warn(format_args!(
+                "{peer} belongs to another cluster ({}), which lists this node's address {me}; this node continues with its own \
+                 data. What to do: if that cluster is obsolete, stop its members for good. If this host should be its member, \
+                 see docs/operating/clusters.md",
+                list(&other.members)
+            ));
+        }
         return Ok(());
     }
     let dir = node.dir();
@@ -55,7 +87,7 @@ pub(super) fn check(node: &Instance, peer: &str) -> Result<()> {
          serves no more. What to do: if this host is that member, rename {}, and start it with the setting `cluster` and an empty \
          data directory that has only its *.crt and *.key files, if any. `dqlitepy extract RENAMED FOLDER` saves what was written \
          here. If it belongs to another project, give it another port, and delete {}",
-        list(&members),
+        list(&other.members),
         dir.display(),
         dir.join(REPLACED).display()
     );

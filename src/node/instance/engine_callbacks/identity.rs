@@ -9,7 +9,7 @@ use crate::log;
 use crate::node::config::Goal;
 use crate::node::directory::cluster_identity::ClusterIdentity;
 use crate::node::directory::files::{self, Entry};
-use crate::node::directory::tls_settings;
+use crate::node::directory::{rehearsal, tls_settings};
 use crate::node::start::Plan;
 
 /// How long the listener waits for a peer that has not named its cluster. `MemberChecks` asks a slower one again.
@@ -49,6 +49,20 @@ impl EngineCallbacks {
 
     pub(crate) fn identity(&self) -> &ClusterIdentity {
         &self.identity
+    }
+
+    /// Records that this lone node may serve as the last one of `hosts`. The lock keeps a joining member's record from being undone.
+    pub(crate) fn note_turn(&self, hosts: &[String]) -> Result<()> {
+        let _writing = self.moves.lock();
+        self.identity.note_turn(hosts)
+    }
+
+    /// An idle node has not looked at its files, and its stop would drop the last copy of the cluster's id.
+    pub(crate) fn restore_identity_before_stop(&self) {
+        if self.identity.is_lost() && rehearsal::has_intact_log(&self.dir) {
+            // The stop must continue, and the next start reports the loss.
+            let _ = self.restore_identity();
+        }
     }
 
     /// Writes `info.yaml` and `cluster-id` again if the next start would take the directory for another node's or cluster's. Call
