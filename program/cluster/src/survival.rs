@@ -203,8 +203,8 @@ fn failing_start(member: &Member) -> Option<Finding> {
             format!("{address} could not start again safely: {problem}"),
             &format!(
                 "keep all members running. If files were deleted, save the data now with `dqlitepy backup {address} STORE`. \
-                 Otherwise correct that file, certificate or disk; if root has copied a file, run `chown USER FILE` with the \
-                 service's user"
+                 If the data directory was renamed, rename it back. Otherwise correct that file, certificate or disk; if root has \
+                 copied a file, run `chown USER FILE` with the service's user"
             ),
         )),
         None if setup.is_current => None,
