@@ -63,18 +63,11 @@ def random_values(seed, n):
         lambda: r.randrange(-(2**63), 2**63),
         lambda: r.choice([0, 1, -1, 2**63 - 1, -(2**63), 2**53 + 1, 2**31, -(2**31) - 1]),
         lambda: struct.unpack("<d", struct.pack("<Q", r.getrandbits(64)))[0],
-        lambda: r.choice(
-            [0.0, 1.0, -1.5, 1e15, 1e16, 1e17, 1e-5, 123456.789, 5e-324, 1.7976931348623157e308, math.inf, -math.inf]
-        ),
-        lambda: "".join(
-            chr(r.choice([r.randrange(32, 127), r.randrange(1, 32), r.randrange(160, 0xD800), r.randrange(0xE000, 0x110000)]))
-            for _ in range(r.randrange(30))
-        ),
+        lambda: r.choice([0.0, 1.0, -1.5, 1e15, 1e16, 1e17, 1e-5, 123456.789, 5e-324, 1.7976931348623157e308, math.inf, -math.inf]),
+        lambda: "".join(chr(r.choice([r.randrange(32, 127), r.randrange(1, 32), r.randrange(160, 0xD800), r.randrange(0xE000, 0x110000)])) for _ in range(r.randrange(30))),
         lambda: r.choice(["", "'", '"', "\\", "\\u0041", "</script>", "\x7f", "\u2028\u2029", "\ufeff", "\U0010ffff", "null"]),
         lambda: bytes(r.getrandbits(8) for _ in range(r.randrange(40))),
-        lambda: r.choice(
-            [b"", b"\0", b"\xff", b"\xed\xa0\x80", b"\xc0\x80", b"\xf4\x90\x80\x80", "ä€😀".encode(), b"a\0b", b"\xe2\x82"]
-        ),
+        lambda: r.choice([b"", b"\0", b"\xff", b"\xed\xa0\x80", b"\xc0\x80", b"\xf4\x90\x80\x80", "ä€😀".encode(), b"a\0b", b"\xe2\x82"]),
         lambda: None,
     ]
     for i in range(n):
