@@ -167,11 +167,9 @@ fn check_aliases(path: &Path, origin: Option<&Path>, content: &Content) -> Resul
     let Some(target) = Target::of(path, content) else {
         return Ok(None);
     };
-    let warning = match origin.filter(|origin| target.is_named_by(origin)) {
+    let other = match origin.filter(|origin| target.is_named_by(origin)) {
         // Hosts without a node of their own may share a file system.
-        Some(origin) if target.dir.is_none() && origin.file_name() == path.file_name() => {
-            Some(target.warning(path, origin))
-        }
+        Some(origin) if target.dir.is_none() && origin.file_name() == path.file_name() => Some(origin.to_owned()),
         Some(origin) => {
             return Err(Error::invalid(format!(
                 "it is a copy of {}. A copy holds no data, and a change through it would change the original. Copy data with VACUUM \
@@ -181,8 +179,11 @@ fn check_aliases(path: &Path, origin: Option<&Path>, content: &Content) -> Resul
         }
         None => target.record(path, sys::user()),
     };
-    match warning {
-        Some(warning) if content.get("database").is_none() => Err(Error::invalid(warning)),
-        warning => Ok(warning),
+    match other {
+        // A marker with another file name has chosen this database in its `database` line, so the sharing is no accident.
+        Some(other) if content.get("database").is_none() && other.file_name() == path.file_name() => {
+            Err(Error::invalid(target.warning(path, &other)))
+        }
+        other => Ok(other.map(|other| target.warning(path, &other))),
     }
 }

@@ -157,6 +157,15 @@ def test_a_second_marker_with_the_same_default_name_is_refused(node, tmp_path, h
     assert warning(marker(second, **settings)) == ""
 
 
+@pytest.mark.parametrize("order", [1, -1])
+def test_a_marker_that_chooses_the_database_of_another_locks_neither_out(node, tmp_path, order):
+    name = f"{tmp_path.name}.db"
+    first, second = [marker(tmp_path / name, **node), marker(tmp_path / "worker.db", database=name, **node)][::order]
+    connect(first).execute(TABLE)
+    assert "name the same database" in warning(second)
+    assert one(connect(second), "SELECT a FROM t") == 7
+
+
 def test_a_copy_of_a_marker_without_its_first_path_gets_a_warning(path):
     connect(path).execute(TABLE)
     copy = shutil.copy(path, path.with_name("copy.db"))

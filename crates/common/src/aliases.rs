@@ -54,9 +54,9 @@ impl Target {
         })
     }
 
-    /// Records `path` on disk as this database's marker. A marker is a text file that stands in for a SQLite file. Returns a
-    /// warning instead if another marker is already recorded for the database. `user` is this process's user id.
-    pub fn record(&self, path: &Path, user: u32) -> Option<String> {
+    /// Records `path` on disk as this database's marker. A marker is a text file that stands in for a SQLite file. Returns the
+    /// path of another marker instead, if one is already recorded for the database. `user` is this process's user id.
+    pub fn record(&self, path: &Path, user: u32) -> Option<PathBuf> {
         let mut hasher = DefaultHasher::new();
         (&self.database, self.addresses.first()).hash(&mut hasher);
         let name = format!("marker-{:016x}", hasher.finish());
@@ -67,7 +67,7 @@ impl Target {
             records.map(|it| (it.join(&name), read(&it.join(&name)))).collect();
         let mut recorded = records.iter().filter_map(|(_, recorded)| recorded.as_deref());
         if let Some(other) = recorded.find(|other| !is_same_place(other, path) && self.is_named_by(other)) {
-            return Some(self.warning(path, other));
+            return Some(other.to_owned());
         }
         for (record, _) in records.iter().filter(|(_, recorded)| recorded.as_deref() != Some(path)) {
             // Another user may own the directory, so a link in it must not be followed.

@@ -121,7 +121,8 @@ impl Marker {
     pub fn claim_database(&self, written: &Path) -> Result<()> {
         let record = || {
             let target = Target::of(&self.path, &format::read(written)?.ok()?)?;
-            target.record(&self.path, fs::metadata("/proc/self").ok()?.uid())
+            let other = target.record(&self.path, fs::metadata("/proc/self").ok()?.uid())?;
+            Some(target.warning(&self.path, &other))
         };
         record().map_or(Ok(()), |conflict| Err(Failure::new(conflict)))
     }
