@@ -181,9 +181,19 @@ def copy(tmp_path, address):
 @pytest.mark.skipif("CLUSTER_EARLIER_LIBRARY" not in os.environ, reason="CLUSTER_EARLIER_LIBRARY names no earlier release")
 def test_an_earlier_release_judges_damage_alike(copy, tmp_path, address):
     earlier = os.environ["CLUSTER_EARLIER_LIBRARY"]
-    arguments = (copy, tmp_path / "place", address, os.environ.get("DAMAGE_SEED", str(chosen_seed(2))), CASE_COUNT, 2 * CASE_COUNT)
+    arguments = (
+        copy,
+        tmp_path / "place",
+        address,
+        os.environ.get("DAMAGE_SEED", str(chosen_seed(2))),
+        CASE_COUNT,
+        2 * CASE_COUNT,
+    )
     for ours, theirs in zip(run(*arguments), run(*arguments, variables={"DQLITEPY_LIBRARY": earlier}), strict=True):
-        assert ours.get("rows") == theirs.get("rows"), (ours, theirs)
+        if "take a new id" in ours.get("error", ""):  # which 0.9 does silently
+            assert "cluster-id" in ours["damaged"] and ours["unchanged"], ours
+        else:
+            assert ours.get("rows") == theirs.get("rows"), (ours, theirs)
 
 
 def rows_of(node):

@@ -1,8 +1,8 @@
 """Runs random transactions with replay and on plain SQLite, while connections and leaders are lost.
 
 Sometimes another writer gets between a loss and its replay. The model then repeats the transaction itself: the session must fail
-if and only if a result differs, the transaction has read the database's version, or it had the write lock and the other writer has
-changed something. A transaction that an operator has ended must fail too. Every other error is needless, and fails the test.
+if and only if a result differs, the transaction has read the database's version, or it had the write lock and the other writer
+has changed something. A transaction that an operator has ended must fail too. Every other error is needless, and fails the test.
 """
 
 import asyncio

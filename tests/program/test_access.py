@@ -295,7 +295,9 @@ def test_a_forked_worker_changes_its_user_and_reaches_every_member(three, tmp_pa
         for member in (three[1], three[2]):
             member.serve()
         restart(other[1], "serve")
-        parent(f"import sqlite3; db.register_vfs(); keys, uri = {(keys, f'file:/app.db?vfs=dqlitepy&alias=yes&{urlencode(keys)}')!r}")
+        parent(
+            f"import sqlite3; db.register_vfs(); keys, uri = {(keys, f'file:/app.db?vfs=dqlitepy&alias=yes&{urlencode(keys)}')!r}"
+        )
         parent(in_parent)
         # The cluster may not have formed yet.
         child = parent.fork()

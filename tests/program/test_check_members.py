@@ -299,7 +299,7 @@ def test_a_healthy_cluster_under_load_always_passes(tmp_path, checks, earlier):
     with Hosts(tmp_path, 3, snapshot_params="8,200,static") as hosts, ThreadPoolExecutor() as pool:
         hosts[2].settings["storage"] = "memory"
         if earlier:
-            hosts[3].variables["DQLITEPY_LIBRARY"] = earlier
+            hosts[3].variables |= {"DQLITEPY_LIBRARY": earlier, "PYTHONPATH": str(Path(earlier).with_name("python"))}
         begin(hosts)
         ended = threading.Event()
 

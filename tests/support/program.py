@@ -65,7 +65,7 @@ class Server(Node):
     def serve_in_turn(self, *options: str, **variables: str) -> None:
         """Starts a member of a new cluster before the later ones, and waits until it serves. The first is forced to found it."""
         forced = ("--bootstrap", "force") if self is self.cluster.nodes[0] else ()
-        self.serve(None, *forced, *options, **variables)
+        self.serve(None, *forced, *options, program=None, **variables)
         self.wait_for_log(" serves ")
 
     def wait_for_log(self, text: str) -> None:
