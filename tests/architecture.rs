@@ -237,7 +237,11 @@ fn without_tests(text: &str) -> String {
     let mut code = String::new();
     let mut lines = text.lines();
     while let Some(line) = lines.next() {
-        let attributes = ["#[cfg(test)]", "#[cfg(feature = \"simulated\")]"];
+        let attributes = [
+            "#[cfg(test)]",
+            "#[cfg(feature = \"simulated\")]",
+            "#[cfg(feature = \"planted\")]",
+        ];
         if let Some(indent) = attributes.iter().find_map(|attribute| line.strip_suffix(attribute)) {
             // rustfmt ends an item at the indentation at which it began.
             let ends_item = |line: &str| {

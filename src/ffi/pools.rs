@@ -196,14 +196,14 @@ pub unsafe extern "C" fn dqlitepy_sql_classify(
     keyword_out: *mut *mut c_char,
     flags_out: *mut c_int,
 ) -> c_int {
-    // SAFETY: the caller's promise.
-    let (flags, keyword) = unsafe {
-        (
-            args::optional_out(flags_out),
-            args::out_text(keyword_out, "keyword_out"),
-        )
-    };
     guard(|| {
+        // SAFETY: the caller's promise.
+        let (flags, keyword) = unsafe {
+            (
+                args::optional_out(flags_out),
+                args::out_text(keyword_out, "keyword_out"),
+            )
+        };
         // SAFETY: the caller's promise.
         let first = statements(unsafe { args::text_of(sql, sql_size, "sql") }?).next();
         *keyword? = alloc::handed_over(first.as_ref().map_or("", |it| it.keyword()).into())?;

@@ -245,9 +245,11 @@ fn start(node: &Node, service: &Service, is_new: bool) -> Result<bool> {
             // The library's message speaks of a deadline, which is only this loop's interval.
             match is_loading {
                 true => log::info!("the node is still loading its data after {seconds} s"),
-                false if is_in(node, NodeState::Joining) && !waiting.message.contains("What to do") => {
+                false if is_in(node, NodeState::Joining) => {
                     let advice = "check that the members of --cluster run, and that this host reaches their ports";
-                    log::log!(level, "{}. What to do: {advice}", waiting.message);
+                    // The library's message may end with advice of its own.
+                    log::log!(level, "{}", waiting.message);
+                    log::log!(level, "the node waits for other hosts. What to do: {advice}");
                 }
                 false => log::log!(level, "{waiting}"),
             }

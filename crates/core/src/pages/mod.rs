@@ -4,6 +4,7 @@ mod commit;
 pub mod delta;
 mod empty;
 mod fence;
+mod fingerprint;
 mod formats;
 mod header;
 mod records;
@@ -12,6 +13,7 @@ mod shared;
 pub use commit::{Commit, LARGEST_COMMIT, PageSource};
 pub use empty::{EmptyDatabase, mark_deleted, unwritten_page};
 pub use fence::{ANNOUNCED, FENCED_OFF, Fence, LEASE_LOST};
+pub use fingerprint::Fingerprint;
 pub use formats::{
     DiskState, FRAMES, FolderBackups, LAST_PART, MOST_FETCHED, OFFER_FORMAT, PART, Room, StoreFigures, UNKNOWN,
     Version, offer_in,

@@ -46,6 +46,7 @@ mod value;
 #[cfg(test)]
 mod vectors;
 
+pub use crate::pages::Fingerprint;
 pub use cursor::Malformed;
 pub use files::{Files, Piece};
 pub use params::Params;
@@ -53,7 +54,7 @@ pub use profile::{LeaderPriority, Profile};
 pub use refused::Refused;
 pub use release::{Compatibility, Release};
 pub use request::{When, encode_empty, encode_failure, encode_metrics};
-pub use response::{Fingerprint, Response, Role, Update, Writer};
+pub use response::{Response, Role, Update, Writer};
 pub use rows::{End, Rows};
 pub use sessions::{Follower, Process, SESSION_ENDED, SessionInfo, State, host_mark};
 pub use setup::{Setup, SharedSetting};

@@ -5,7 +5,7 @@ use super::cursor::{Cursor, Malformed};
 use super::rows::Rows;
 use super::sessions::{self, Follower, SessionInfo};
 use super::store::{self, StoreReport};
-use crate::pages::{PAGE_SIZE, Page, Position, UNKNOWN, Version};
+use crate::pages::{Fingerprint, PAGE_SIZE, Page, Position, UNKNOWN, Version};
 use crate::receipts::{Outcome, Receipt};
 
 /// The type codes of responses.
@@ -133,19 +133,6 @@ pub struct Writer {
     /// of the Raft log for their results can start at this index.
     pub since: u64,
     pub voters: u64,
-}
-
-/// Identifies the content on which an open transaction builds, including pending commits. [protocol 5.16]
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Fingerprint {
-    /// The sum of the pages' hashes, which is equal on all members. 0 if the leader cannot tell.
-    pub checksum: u64,
-    /// No commit in that content has a higher log index.
-    pub index: u64,
-    /// The log index of the last applied commit, or 0 if that commit came with a snapshot.
-    pub changed: u64,
-    /// Whether the transaction has the write lock. Otherwise this describes the applied state, which may still change.
-    pub has_lock: bool,
 }
 
 /// A decoded response, which borrows from the message body.

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use super::Connection;
+use crate::pages::Fingerprint;
 use crate::store::blocks::{Access, Blocks};
 use crate::store::database::View;
 use crate::store::fault::Wait;
-use crate::wire::Fingerprint;
 
 impl Connection {
     /// Takes the indexes of the last applied entry and of the log's last entry. Never waits for the disk.

@@ -1,0 +1,14 @@
+//! Describes the content of a database, as the store computes it and the protocol sends it.
+
+/// Identifies the content on which an open transaction builds, including pending commits. [protocol 5.16]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Fingerprint {
+    /// The sum of the pages' hashes, which is equal on all members. 0 if the leader cannot tell.
+    pub checksum: u64,
+    /// No commit in that content has a higher log index.
+    pub index: u64,
+    /// The log index of the last applied commit, or 0 if that commit came with a snapshot.
+    pub changed: u64,
+    /// Whether the transaction has the write lock. Otherwise this describes the applied state, which may still change.
+    pub has_lock: bool,
+}
