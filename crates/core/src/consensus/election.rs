@@ -89,7 +89,7 @@ pub struct Election {
     lost_at: u64,
     lost_in: u64,
     evidence: Evidence,
-    /// The node has followed a leader of a later term since the loss.
+    /// The node has followed a new leader since the loss.
     has_successor: bool,
     /// The term in which no majority can reach this leader, and since when.
     unreachable: Option<(u64, u64)>,
@@ -104,7 +104,9 @@ impl Election {
 
     /// Ends the attempts once a new leader is known. A late attempt would restart the election of that leader's transfer.
     pub(super) fn note_leader(&mut self, cluster: &Cluster) {
-        self.has_successor |= cluster.follows() && cluster.standing.term > self.lost_in;
+        // A deposed leader notes its loss when it already has its successor's term.
+        let is_new = cluster.standing.term > self.lost_in || self.lost_leader == cluster.standing.id;
+        self.has_successor |= cluster.follows() && is_new;
     }
 
     fn in_turn(&self, cluster: &Cluster, pause: u64) -> Step {
