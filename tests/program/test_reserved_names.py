@@ -23,7 +23,7 @@ except sqlite3.OperationalError:
 """
 
 
-@pytest.mark.parametrize("name", ["dqlitepy-instance", "dqlitepy-files", "dqlitepy-run"])
+@pytest.mark.parametrize("name", ["dqlitepy-instance", "dqlitepy-files", "dqlitepy-run", "dqlitepy-restore-from"])
 def test_a_reserved_name_opens_only_if_its_database_exists(node, name):
     uri, marker = f"file:{name}?cluster={node.list}", Path("app.db").absolute()
     with closing(sqlite3.connect("plain.db")) as plain:

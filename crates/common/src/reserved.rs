@@ -1,6 +1,9 @@
-//! Names the databases that belong to leases and to `dqlitepy run`. Backups and restores treat them differently from a user's.
+//! Names the databases that belong to leases and to the program. Backups and restores treat them differently from a user's.
 
-const NAMES: [&str; 3] = [crate::lease::DATABASE, "dqlitepy-files", "dqlitepy-run"];
+/// Records which node fills a new cluster from a store.
+pub const RESTORE_CLAIM: &str = "dqlitepy-restore-from";
+
+const NAMES: [&str; 4] = [crate::lease::DATABASE, "dqlitepy-files", "dqlitepy-run", RESTORE_CLAIM];
 
 /// Returns the message for a user who is about to create the database `name`; None if that is allowed.
 pub fn refusal(name: &str) -> Option<String> {

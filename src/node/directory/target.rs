@@ -59,7 +59,7 @@ fn check_id_is_readable(dir: &Path) -> Result<()> {
     };
     Err(Error::internal(format!(
         "cannot read the cluster's id from {}: {cause}. Another cluster may have its addresses. What to do: {remedy}. Or name the \
-         addresses instead, or a marker with cluster_id",
+         addresses instead, or set cluster_id in `open` or in a marker",
         file.display()
     )))
 }

@@ -17,7 +17,7 @@ use crate::moment::Moment;
 use crate::progress::Progress;
 use crate::temporary::TemporaryFile;
 
-pub const CLAIM_DATABASE: &str = "dqlitepy-restore-from";
+pub const CLAIM_DATABASE: &str = dqlitepy_common::reserved::RESTORE_CLAIM;
 
 /// The error of a leader that cannot send pages.
 const NO_PAGES: ErrorKind = ErrorKind::Sqlite(12);
