@@ -509,7 +509,7 @@ def leave_directories(addresses):
 
 @pytest.mark.usefixtures("isolated")
 @pytest.mark.parametrize(("size", "is_rebuilt"), [(3, False), (3, True), (2, False), (2, True)])
-def test_a_service_yields_only_to_a_cluster_that_may_be_in_use_and_that_it_has_not_replaced(size, is_rebuilt):
+def test_a_service_yields_only_to_a_cluster_that_may_be_in_use(size, is_rebuilt):
     addresses, log = [free_address() for _ in range(size)], Path("new.log")
     listed = leave_directories(addresses)
     with contextlib.ExitStack() as stack:
@@ -528,7 +528,7 @@ def test_a_service_yields_only_to_a_cluster_that_may_be_in_use_and_that_it_has_n
             wait_until(lambda: "old" in run("old1", "app.db", READ).stdout, 30)
             said = run("status", "--check", "old1").stderr
             assert "lists no other member" not in said
-        if is_rebuilt:
+        if is_rebuilt and size == 2:
             assert output("new", "app.db", READ).split() == ["old", "new", "stray"] and not Path("new/replaced").exists()
         else:
             wait_until(lambda: service.poll() is not None, 30, log.read_text)

@@ -4,7 +4,8 @@
 //! joins nor serves. The members cannot stop it: they only tell it, with a CONNECT request, whom to ask.
 //!
 //! One forgotten directory must not stop a service. So a node with data yields only to a cluster that has a leader, or to a pair,
-//! which cannot elect one without this address. A node that was restored from a store has replaced its members, and never yields.
+//! which cannot elect one without this address. A node that was restored from a store yields only to a leader: that cluster
+//! takes writes, and may have lost nothing but this host's disk.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -64,13 +65,14 @@ pub(super) fn check(node: &Instance, peer: &str) -> Result<()> {
     let Some(other) = ask(node, peer).filter(|it| it.lists(me) && it.lists(peer)) else {
         return Ok(());
     };
-    let may_be_in_use = other.members.len() == 2 || has_leader(node, &other);
+    let is_led = has_leader(node, &other);
     // `peer` may have joined this node meanwhile.
     let status = node.status()?;
     if !status.lone || !callbacks.has_founded() {
         return Ok(());
     }
-    if node.config().hold.has_begun() || !(status.blank || may_be_in_use) {
+    let is_restored = node.config().hold.has_begun();
+    if !is_led && (is_restored || !(status.blank || other.members.len() == 2)) {
         if !callbacks.has_warned_of_address.swap(true, Ordering::Relaxed) {
             log::warn(format_args!(
                 "{peer} belongs to another cluster ({}), which lists this node's address {me}; this node continues with its own \
