@@ -465,3 +465,29 @@ def test_only_the_known_release_is_corrected_and_reports_at_exit(address, tmp_pa
     variables = {"PYTHONPATH": f"{tmp_path}/site:{os.environ['PYTHONPATH']}"}
     code, out, err = support.run_python(PROGRAM, address, tmp_path / "data", variables=variables)
     assert (code, out, err.count("never committed")) == ((0, "1\n", 0) if is_other_release else (0, "0\n", 1)), err
+
+
+def test_a_shared_pragma_takes_its_parameter(node, connection):
+    connection.cursor().execute("PRAGMA recursive_triggers = ?", (1,))
+    assert node.query("PRAGMA recursive_triggers") == [{"recursive_triggers": 1}]
+
+
+def test_a_failed_script_leaves_no_transaction_for_later_writes(dbapi, node, connection):
+    with pytest.raises(dbapi.Error, match="UNIQUE"):
+        connection.cursor().execute("BEGIN; INSERT INTO t VALUES (1); INSERT INTO t VALUES (1); COMMIT")
+    connection.cursor().execute("INSERT INTO t VALUES (2)")
+    assert node.query("SELECT a FROM t") == [{"a": 2}]
+
+
+def test_the_rollback_after_a_failed_commit_leaves_another_threads_transaction_alone(node):
+    node.exec("CREATE TABLE child (a REFERENCES t (a) DEFERRABLE INITIALLY DEFERRED)")
+    node.begin()
+    node.exec("INSERT INTO child VALUES (9)")
+    with pytest.raises(Exception, match="FOREIGN KEY"):
+        node.commit()
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(node.begin).result()
+        pool.submit(node.exec, "INSERT INTO t VALUES (1)").result()
+        node.rollback()
+        pool.submit(node.commit).result()
+    assert node.query("SELECT a FROM t") == [{"a": 1}]

@@ -128,19 +128,20 @@ class Connection:
                 else:
                     rowid, count = target.exec(text)
             except BaseException:
-                if is_own and was_inside and sql.verbs in (["COMMIT"], ["END"]):
+                should_have_ended = not {"COMMIT", "END"}.isdisjoint(sql.verbs) and was_inside == (len(sql.verbs) == 1)
+                if is_own and should_have_ended and (was_inside or target.is_inside()):
                     # Later statements would join the open transaction, and be lost with it.
                     with contextlib.suppress(self._dbapi.Error):
                         self._roll_back()
                     self._has_failed = self._is_failure_known = True
+                    self._publish_after_failure(sql)
                     raise
                 if was_inside and not target.is_inside():
                     self._has_failed, self._is_failure_known, self._session.has_changes = True, False, False
                 if is_own and sql.changes and len(sql.verbs) > 1 and target.is_inside():
                     self._session.has_changes = True  # of the script's earlier statements
-                if is_own and foreign_keys(sql):
-                    with contextlib.suppress(Exception):  # a script may have got that far
-                        self._session.shared.publish_foreign_keys(self._session.foreign_keys())
+                if is_own:
+                    self._publish_after_failure(sql)
                 raise
             finally:
                 if is_own and not {"PRAGMA", "CREATE", "DROP", "ATTACH", "DETACH"}.isdisjoint(sql.verbs):
@@ -178,6 +179,11 @@ class Connection:
             self.cursor().execute("BEGIN IMMEDIATE")
             self._is_implicit, self._foreign_keys = True, None
 
+    def _publish_after_failure(self, sql: Sql) -> None:
+        if foreign_keys(sql):
+            with contextlib.suppress(Exception):  # a script may have got that far
+                self._session.shared.publish_foreign_keys(self._session.foreign_keys())
+
     def _publish(self, sql: Sql) -> None:
         if sql.inserts:
             self.node._corrections.note_insert(self.database, self._session)
@@ -211,6 +217,8 @@ class Cursor:
             # Of a memoryview it would store only the address.
             values = [bytes(value) if isinstance(value, memoryview) else value for value in parameters or ()]
             text = sql.paste([self._bind_parameters("?", [value]) for value in values])
+            if values and sql.pragmas:
+                sql = parse(text)  # their values are shared
             names, rows, rowid, self._rowcount = self.connection._run(sql, text)
         except Exception as error:
             raise self._dbapi.ProgrammingError(f"Failed to execute SQL: {error}") from error

@@ -57,7 +57,7 @@ class State:
         """For each database with a transaction of the Node: the thread that has begun it, and `starts` at that time."""
         self.changed: set[str | None] = set()
         """The databases in which that transaction has changes."""
-        self.rolled_back: set[str | None] = set()
+        self.rolled_back: set[tuple[int, str | None]] = set()
         """The databases in which a failed COMMIT was rolled back. The program's own ROLLBACK may still follow."""
         self.selection = threading.Lock()
         """Keeps `database` equal to the library's choice."""
@@ -229,8 +229,8 @@ def _follow(call: Any, node: Any, sql: str) -> Any:
     with node._lock:
         parsed = parse(sql.partition("\0")[0]) if _MAY_MATTER.search(sql) else _NO_SQL
         state.check_rowid(parsed, state.database, state)
-        if state.database in state.rolled_back:
-            state.rolled_back.remove(state.database)
+        if parsed.controls_transaction and (failed := (threading.get_ident(), state.database)) in state.rolled_back:
+            state.rolled_back.remove(failed)
             if parsed.verbs == ["ROLLBACK"]:
                 return (0, 0) if call is run else []
         if state.database not in state.transactions:
@@ -263,8 +263,9 @@ def _note_transaction_after(call: Any, node: Any, sql: str, parsed: Sql) -> Any:
         should_have_ended = not {"COMMIT", "END"}.isdisjoint(verbs) and (len(verbs) == 1 or not had_transaction)
         if should_have_ended and state.database in state.transactions and _try(node, b"ROLLBACK") == 0:
             _note(state, is_inside=False)
-            state.rolled_back.add(state.database)
-            error.add_note("The transaction is rolled back.")
+            state.rolled_back.add((threading.get_ident(), state.database))
+            if getattr(error, "code", 0) >= _SQL_ERRORS:  # after other errors, the COMMIT may have succeeded
+                error.add_note("The transaction is rolled back.")
         if verbs and not had_transaction and "no transaction is active" in str(error):
             # A note would be missing from str(error).
             error.args = (f"{error}. End a connection's transaction with that connection's commit() or rollback()",)
