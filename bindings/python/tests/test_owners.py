@@ -108,6 +108,37 @@ def test_a_job_that_inherits_the_variables_of_an_earlier_one_is_a_caller_of_its_
         contextvars.Context().run(job).run(connection.commit)
 
 
+def test_a_running_job_with_the_variables_of_an_earlier_one_keeps_its_transaction(connection, other, pool):
+    def earlier_job():
+        connection.execute(INSERT, [9])
+        connection.rollback()
+        return contextvars.copy_context()
+
+    def job():
+        connection.execute(INSERT, [1])
+        reader = queued(connection, pool, stored, connection)
+        connection.commit()
+        return reader.result()
+
+    kept = contextvars.Context()  # as a traceback keeps it
+    assert kept.run(earlier_job).run(job) == stored(other) == [1]
+
+
+def test_a_waiting_call_can_outlast_the_task_that_made_it(other, run):
+    async def request(shared):
+        return asyncio.ensure_future(shared.commit())
+
+    async def work(shared):
+        await shared.execute(INSERT, [1])
+        waiting = await asyncio.create_task(request(shared))
+        await asyncio.sleep(0)  # lets the call begin, and the loop drop its maker
+        await shared.commit()
+        await waiting
+
+    run(work)
+    assert stored(other) == [1]
+
+
 def test_a_task_cannot_commit_what_its_block_has_rolled_back(other, run):
     async def helper(shared, has_written, may_commit):
         await shared.execute(INSERT, [9])
@@ -130,6 +161,8 @@ def test_a_task_cannot_commit_what_its_block_has_rolled_back(other, run):
 def test_a_connection_that_a_pool_has_returned_has_owners_again(connection, pool):
     engine = sqlalchemy.create_engine("libdqlitepy://", creator=lambda: connection, poolclass=sqlalchemy.StaticPool)
     engine.connect().close()
+    with engine.connect(), engine.connect():
+        pass
     connection.execute(INSERT, [1])
     assert not pool.submit(lambda: connection.in_transaction).result()
     connection.commit()

@@ -58,7 +58,7 @@ def flow() -> Caller:
     known, asyncio = _flow.get(), sys.modules.get("asyncio")
     # As `running_task`, without the cost of a call.
     if not (running := asyncio and hasattr(asyncio, "current_task") and asyncio._get_running_loop() and asyncio.current_task()):
-        is_stale = known and known.context and known.context() is None  # asgiref copies a job's variables to the next
+        is_stale = known and known.context and not _is_entered(known.context())  # asgiref copies a job's variables to the next
         if known and not is_stale and not known.task and known.thread == threading.get_ident() and known.thread_lives():
             return known.ref
     elif known and known.task and known.task() is running:
@@ -71,6 +71,7 @@ def flow() -> Caller:
         token = _flow.set(known := Flow())  # only this reveals the context; a plain thread's or greenlet's is not "entered"
         context = context if running else next(filter(_is_entered, gc.get_referents(token)), None)
     known.task, known.context = weakref.ref(running) if running else None, None if context is None else weakref.ref(context)
+    hash(known.task)  # a call can outlast its maker, and a dead reference has a hash only if it had one before
     known.thread_lives = weakref.ref(vars(_of_thread).setdefault("sign", Flow()))
     known.thread, known.ref = threading.get_ident(), weakref.ref(known)
     return known.ref
