@@ -8,7 +8,6 @@ import support
 
 from .foreign_keys import FAMILY, REBUILD, rows
 
-
 CHILD_FIRST = """
 CREATE TABLE c(p REFERENCES p(id) ON DELETE CASCADE);
 INSERT INTO c VALUES(1);
