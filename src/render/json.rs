@@ -147,6 +147,11 @@ pub(crate) fn members<'a>(list: impl IntoIterator<Item = (u64, &'a str, u64)>) -
 /// A parser keeps one value for each name. So the last column of a name keeps it, and the earlier ones become `id:1`, `id:2` and
 /// so on, without the numbers that other columns have.
 fn keys(rows: &Rows<'_>) -> Option<Vec<Vec<u8>>> {
+    // For a few columns, comparing all pairs is cheaper than hashing.
+    let is_first = |(at, name): (usize, &[u8])| rows.names().take(at).all(|earlier| earlier != name);
+    if rows.columns() <= 8 && rows.names().enumerate().all(is_first) {
+        return rows.names().enumerate().map(|(at, it)| key(it, "", at == 0)).collect();
+    }
     let mut last_and_number: HashMap<&[u8], (usize, u64)> = HashMap::new();
     last_and_number.try_reserve(rows.columns()).ok()?;
     last_and_number.extend(rows.names().enumerate().map(|(at, name)| (name, (at, 0))));
