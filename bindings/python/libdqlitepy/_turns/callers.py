@@ -58,7 +58,10 @@ def flow() -> Caller:
     known, asyncio = _flow.get(), sys.modules.get("asyncio")
     # As `running_task`, without the cost of a call.
     if not (running := asyncio and hasattr(asyncio, "current_task") and asyncio._get_running_loop() and asyncio.current_task()):
-        is_stale = known and known.context and not _is_entered(known.context())  # asgiref copies a job's variables to the next
+        try:  # As `_is_entered`, also without a call. asgiref copies a job's variables to the next job.
+            is_stale = known and known.context and not (type(job := known.context()) is Context and job.run(bool))
+        except RuntimeError:
+            is_stale = False
         if known and not is_stale and not known.task and known.thread == threading.get_ident() and known.thread_lives():
             return known.ref
     elif known and known.task and known.task() is running:
