@@ -159,10 +159,12 @@ bench-reads: lib ## reads on every member against reads through the leader
 	mkdir build/bench/reads-nodes
 	build/bench/reads build/bench/reads-nodes
 
-bench-python: setup lib python-module ## the Python driver against sqlite3, aiosqlite and psycopg, with targets
-	[ -e build/bench/python ] || build/venv/bin/python -m pip install --quiet --no-deps --target build/bench/python \
-	  aiosqlite==0.22.1 psycopg==3.3.11 psycopg-binary==3.3.11
+bench-python: setup lib python-module build/bench/python ## the Python driver against sqlite3, aiosqlite and psycopg, with targets
 	build/venv/bin/python benches/python_driver.py $(BENCH)
+
+bench-sweep: build/bench/python
+build/bench/python: | setup
+	build/venv/bin/python -m pip install --quiet --no-deps --target $@ aiosqlite==0.22.1 psycopg==3.3.11 psycopg-binary==3.3.11
 
 bench-counts: setup lib ## system calls, wake-ups and short delays of statements, writes and idle nodes, on a quiet machine
 	CHECK_BENCHMARKS=1 JOBS=1 tests-c/run reads replication turn writers
