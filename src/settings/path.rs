@@ -7,10 +7,10 @@ use crate::error::{Error, Result};
 
 const SQLITE_HEADER: &[u8] = b"SQLite format 3\0";
 
-/// Refuses a folder that does not contain the node's `dir`, because `ada/app.db` and `bob/app.db` would be one database.
+/// Refuses each folder but the parent of the node's `dir`, because `ada/app.db` and `bob/app.db` would be one database.
 pub(super) fn check_folder(path: &Path, dir: Option<&Path>, database: &str) -> Result<()> {
     let folder = resolve(path.parent().unwrap_or(path));
-    if dir.is_some_and(|dir| resolve(dir).starts_with(&folder)) {
+    if dir.is_some_and(|dir| resolve(dir.parent().unwrap_or(dir)) == folder) {
         return Ok(());
     }
     Err(Error::invalid(format!(

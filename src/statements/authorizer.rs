@@ -17,7 +17,7 @@ use super::text;
 const PROCESS_WIDE: [&str; 3] = ["hard_heap_limit", "soft_heap_limit", "temp_store_directory"];
 const FIXED: [&str; 4] = ["journal_mode", "page_size", "wal_autocheckpoint", "synchronous"];
 const FORBIDDEN: [&str; 4] = ["wal_checkpoint", "busy_timeout", "read_uncommitted", "locking_mode"];
-const OF_THE_CONNECTION: [&str; 3] = ["last_insert_rowid", "changes", "total_changes"];
+const COUNTERS: [&str; 2] = ["changes", "total_changes"];
 
 /// An action that SQLite asks the authorizer to approve.
 #[derive(Clone, Copy)]
@@ -44,6 +44,11 @@ pub(crate) enum Verdict {
     /// The action is `PRAGMA dqlitepy_spare`. A client sends it to mark a connection as an extra one for reads, rather than its
     /// main connection. Connection-specific functions such as `last_insert_rowid()` are then refused (see `RefusedOnSpare`).
     MarksSpare,
+    /// The action reads a counter that only the session's own connection has, as `changes()` does. Besides the connections of
+    /// `RefusedOnSpare`, those to the local copy and those after `DropsCounters` refuse it.
+    ReadsCounter,
+    /// `PRAGMA dqlitepy_no_counters`, which a spare session sends on a connection that it has not borrowed.
+    DropsCounters,
     /// `PRAGMA dqlitepy_busy_timeout = N`, which a client sends in place of `PRAGMA busy_timeout`.
     SetsBusyLimit,
     /// `PRAGMA dqlitepy_column_info = 0 or 1`, which decides whether rows come with the descriptions of their columns.
@@ -57,6 +62,7 @@ pub(crate) fn judge(action: Action<'_>) -> Verdict {
         Action::Pragma { name, has_argument } => match name {
             _ if is_in(name, &["optimize"]) => Verdict::RefusedWithinStatement,
             _ if is_in(name, &["dqlitepy_spare"]) => Verdict::MarksSpare,
+            _ if is_in(name, &["dqlitepy_no_counters"]) => Verdict::DropsCounters,
             _ if is_in(name, &FORBIDDEN) => Verdict::Refused,
             _ if has_argument && (is_in(name, &PROCESS_WIDE) || is_in(name, &FIXED)) => Verdict::Refused,
             _ if has_argument && is_in(name, &["dqlitepy_busy_timeout"]) => Verdict::SetsBusyLimit,
@@ -65,8 +71,10 @@ pub(crate) fn judge(action: Action<'_>) -> Verdict {
             _ => Verdict::Allowed,
         },
         Action::Function { name } if is_in(name, &["optimize"]) => Verdict::Refused,
+        Action::Function { name } if is_in(name, &COUNTERS) => Verdict::ReadsCounter,
+        Action::Read { table } if is_in(table, &["pragma_data_version"]) => Verdict::ReadsCounter,
         Action::Function { name } | Action::Read { table: name }
-            if is_in(name, &OF_THE_CONNECTION) || text::has_prefix(name, "pragma_") =>
+            if is_in(name, &["last_insert_rowid"]) || text::has_prefix(name, "pragma_") =>
         {
             Verdict::RefusedOnSpare
         }

@@ -9,7 +9,7 @@ use super::authorizer::is_in;
 
 /// vendor/glue/gateway/resets.c restores these settings.
 const RESTORED: [&str; 2] = ["dqlitepy_busy_timeout", "dqlitepy_column_info"];
-const SET_WITHOUT_ARGUMENT: [&str; 2] = ["delete_database", "dqlitepy_spare"];
+const SET_WITHOUT_ARGUMENT: [&str; 3] = ["delete_database", "dqlitepy_no_counters", "dqlitepy_spare"];
 
 pub(crate) fn pragma_outlasts_reset(name: &[u8], argument: Option<&[u8]>) -> bool {
     match argument {

@@ -26,6 +26,7 @@ const WITH_ARGUMENT: &[&str] = &[
     "dqlitepy_busy_timeout",
     "dqlitepy_column_info",
     "dqlitepy_foreign_keys",
+    "dqlitepy_no_counters",
     "dqlitepy_nothing",
     "foreign_key_check",
     "foreign_key_list",

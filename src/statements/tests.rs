@@ -86,7 +86,8 @@ fn the_authorizer_refuses_what_reaches_beyond_the_database() {
     assert_eq!(pragma(b"dqlitepy_busy_timeout", true), Verdict::SetsBusyLimit);
     assert_eq!(pragma(b"dqlitepy_busy_timeout", false), Verdict::Allowed);
     assert_eq!(judge(Action::Function { name: b"optimize" }), Verdict::Refused);
-    assert_eq!(judge(Action::Function { name: b"changes" }), Verdict::RefusedOnSpare);
+    assert_eq!(judge(Action::Function { name: b"changes" }), Verdict::ReadsCounter);
+    assert_eq!(judge(Action::Read { table: b"changes" }), Verdict::Allowed);
     assert_eq!(
         judge(Action::Read {
             table: b"pragma_foreign_keys"

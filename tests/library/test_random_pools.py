@@ -64,6 +64,7 @@ LEFTOVERS = [
     *SETTINGS,
     "PRAGMA defer_foreign_keys = 1",
     "PRAGMA dqlitepy_foreign_keys = 0",
+    "PRAGMA dqlitepy_no_counters",
     "PRAGMA dqlitepy_spare",
     "PRAGMA temp.user_version = 5",
     "CREATE TEMP VIEW t AS SELECT 1 AS id",

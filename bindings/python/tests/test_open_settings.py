@@ -265,6 +265,8 @@ def test_two_folders_do_not_share_a_database(process, keys):
     for second in (
         "run('DELETE FROM t', 'bob/app.db')",
         "run('DELETE FROM t', 'bob/app.db', dir='../data')",
+        "run('DELETE FROM t', 'bob/app.db', dir='nested/own', address='127.0.0.1:0')",
+        "run('DELETE FROM t', 'bob/app.db', dir='.', address='127.0.0.1:0')",
         "run('DELETE FROM t', 'file:bob%2Fapp.db', dir=None, address=None, cluster=keys['address'])",
         "asyncio.run(opened('bob/app.db'))",
         f"sqlalchemy.create_engine('libdqlitepy:///bob/app.db?dir={keys['dir']}&address={keys['address']}')",

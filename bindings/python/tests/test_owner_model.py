@@ -156,7 +156,8 @@ class Handover(Request):
             if not self.number % 8:
                 await self.call("execute", "UPDATE counter SET n = n + 1")
                 await self.call("execute", INSERT, [self.number])
-            await self.call("commit")
+            if self.number % 3 or self.shared.in_transaction:
+                await self.call("commit")
         except BaseException:
             await self.call("rollback")
             raise

@@ -72,24 +72,70 @@ def in_new_thread(*call):
         return thread.submit(*call).result()
 
 
-def test_later_callers_pay_for_dropped_changes_only_with_an_empty_commit(connection, other):
-    def bare(value):
-        connection.execute(INSERT, [value])
-        connection.commit()
+def bare(connection, value):
+    connection.execute(INSERT, [value])
+    connection.commit()
 
+
+def test_later_callers_pay_once_for_dropped_changes_with_each_kind_of_commit(connection, other):
     in_new_thread(connection.execute, INSERT, [9])
     in_new_thread(connection.rollback)
-    in_new_thread(bare, 1)
-    with pytest.raises(db.ProgrammingError, match=r"rollback\(\) and repeat"):
-        in_new_thread(connection.commit)
-    in_new_thread(connection.commit)
+    for call in ((bare, connection, 1), (connection.commit,)):
+        with pytest.raises(db.ProgrammingError, match=r"rollback\(\) and repeat"):
+            in_new_thread(*call)
+        in_new_thread(*call)
     assert stored(other) == [1]
 
 
-def test_nobody_is_invited_into_the_transaction_of_an_ended_caller(connection):
+def test_a_later_job_does_not_store_the_second_half(connection, other):
+    async def main():
+        await asyncio.to_thread(connection.execute, INSERT, [9])
+        await asyncio.create_task(asyncio.to_thread(connection.rollback))
+        await asyncio.to_thread(bare, connection, 8)
+
+    with pytest.raises(db.ProgrammingError, match=REMEDY):
+        asyncio.run(main())
+    assert stored(other) == []
+
+
+def test_no_other_task_takes_the_error_of_a_parent_in_another_thread_than_the_stranger(connection, other):
+    async def request(value):
+        with suppress(db.ProgrammingError):
+            bare(connection, value)
+
+    async def parent():
+        await asyncio.to_thread(connection.execute, INSERT, [9])
+        in_new_thread(connection.rollback)
+        for _ in range(3):
+            await asyncio.create_task(request(1))
+        bare(connection, 8)
+
+    with pytest.raises(db.ProgrammingError, match=REMEDY):
+        asyncio.run(parent())
+    assert set(stored(other)) == {1}
+
+
+@pytest.mark.parametrize("stranger", ["none", "before", "after"])
+@pytest.mark.parametrize("call", ["commit", "change", "rollback"])
+@pytest.mark.parametrize("place", [lambda work: work(), in_new_thread])
+def test_in_transaction_leads_to_the_error_about_dropped_changes(connection, other, stranger, call, place):
+    def parent():
+        assert connection.in_transaction
+        if stranger == "after":
+            in_new_thread(connection.rollback)
+        if call == "rollback":
+            connection.rollback()
+        else:  # a helper that finds a transaction open would not commit its change
+            with pytest.raises(db.ProgrammingError, match=REMEDY):
+                connection.commit() if call == "commit" else connection.execute(INSERT, [8])
+        assert not connection.in_transaction
+        bare(connection, 1)
+
     in_new_thread(connection.execute, INSERT, [9])
-    assert not connection.in_transaction
-    connection.rollback()
+    if stranger == "before":
+        in_new_thread(connection.rollback)
+    place(parent)
+    assert stored(other) == [1]
 
 
 def test_a_job_has_ended_although_its_context_is_kept(connection, other, pool):

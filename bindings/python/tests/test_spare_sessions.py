@@ -3,7 +3,7 @@
 import asyncio
 import gc
 import itertools
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from contextvars import Context
 
 import pytest
@@ -232,6 +232,48 @@ def test_a_snapshot_refuses_the_other_counters(connection, pool, sql):
     with connection.transaction():
         waiting = queued(connection, pool, connection.execute, sql)
     assert waiting.result().fetchone()[-1] >= 1
+
+
+@pytest.mark.parametrize("counter", ["changes()", "total_changes()"])
+@pytest.mark.parametrize("restriction", [None, "own_database"])
+def test_a_view_never_shows_the_counters_of_a_spare(connection, pool, counter, restriction):
+    view = "SELECT * FROM counted"
+    if restriction:
+        connection.restrict(restriction)
+    connection.executescript(f"CREATE VIEW counted AS SELECT {counter}")
+    write(connection, 7)
+    with connection.transaction(read_only=True) as tx:
+        assert tx.execute(view).fetchall() == [(1,)]  # on the borrowed connection
+        pool.submit(bare_pair, connection).result()
+        with pytest.raises(db.DatabaseError, match="not authorized to use function"):
+            tx.execute(view)
+    with connection.transaction(), pytest.raises(db.DatabaseError, match="not authorized to use function"):
+        pool.submit(connection.execute, view).result()
+    assert connection.execute(view).fetchall() == [(2,)]
+
+
+def bare_pair(connection):
+    connection.execute("INSERT INTO t VALUES (1), (2)")
+    connection.commit()
+
+
+def test_a_view_never_shows_the_counters_of_the_local_copy(steady, tmp_path):
+    with db.Node(free_address(), tmp_path / "own", cluster=steady.addresses) as own:
+        local = db.connect(own, read_mode="linearizable")
+        local.executescript("CREATE TABLE t (a); CREATE VIEW counted AS SELECT changes()")
+        wait_until(lambda: stored(local) or own.metrics()[LOCAL_READS]["samples"][0]["value"])
+        bare_pair(local)
+        assert local.execute("SELECT * FROM counted").fetchall() == [(2,)]
+        with pytest.raises(db.DatabaseError, match="not authorized to use function"):
+            in_snapshot(local, "SELECT * FROM counted")
+
+
+def test_a_node_serves_256_clients_that_have_run_a_read_only_transaction(tmp_path):
+    with db.Node(address := free_address(), tmp_path / "node"), ExitStack() as stack:
+        clients = [stack.enter_context(closing(db.connect(addresses=address, timeout=10))) for _ in range(256)]
+        for client in clients:
+            assert in_snapshot(client, "SELECT 1") == [(1,)]
+        assert [client.execute("SELECT 2").fetchall() for client in clients] == [[(2,)]] * 256
 
 
 def test_a_client_without_concurrent_calls_needs_one_session(node, database, connection, run):

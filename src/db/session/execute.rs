@@ -278,6 +278,9 @@ impl Session {
         let effect = compiled.as_ref().unwrap_or(statement);
         self.leader.skip_release_before(effect);
         self.leader.apply(&self.settings, &mut self.state, deadline)?;
+        if self.settings.lacks_counters && !call.continues() {
+            self.leader.drop_counters(deadline)?;
+        }
         self.state.check_counters(effect).map_err(Failed::Refused)?;
         let is_distant_begin = matches!(effect.kind, Sql::Begin | Sql::BeginReadOnly | Sql::Savepoint(_))
             && matches!(call, Call::Begin(_) | Call::Exec(_) | Call::Query(..))

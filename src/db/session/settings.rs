@@ -34,6 +34,8 @@ pub(in crate::db) struct Settings {
     pub(in crate::db) pipelines_commits: bool,
     /// Whether these settings may travel with the next request. That is safe only for a session that commits nothing.
     pub(super) defers_commands: bool,
+    /// Whether the session is a spare whose connection is no loan, and so has other counters than its session's.
+    pub(in crate::db) lacks_counters: bool,
     /// The value of `PRAGMA wal_autocheckpoint`. It is only shown, because there is no WAL.
     pub(super) autocheckpoint: i32,
 }
@@ -44,6 +46,7 @@ impl Default for Settings {
             busy: Busy::Retries(Duration::ZERO),
             chosen_busy: Duration::ZERO,
             column_info: false,
+            lacks_counters: false,
             fence: None,
             restriction: Restriction::Unrestricted,
             foreign_keys: ForeignKeys::default(),

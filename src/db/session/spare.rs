@@ -71,7 +71,7 @@ impl Session {
 
     /// Undoes `lend`, unless the spare still needs the connections or has left something on them.
     pub(in crate::db) fn take_back(&mut self, spare: &mut Self) {
-        if spare.is_untouched() {
+        if spare.is_untouched() && !spare.leader.lacks_counters() {
             let has_reconnected = spare.leader.number != self.leader.number;
             self.exchange(spare);
             if has_reconnected {

@@ -121,10 +121,17 @@ def task_or_thread() -> Caller:
     return (own and own.task) or weakref.ref(threading.current_thread())
 
 
-def living() -> list[Caller]:
-    """Lists the tasks of the caller's event loop, and the threads except that loop's. A thread stands for its other tasks."""
-    tasks, own = sys.modules["asyncio"].all_tasks() if running_task() else (), threading.current_thread()
-    return [weakref.ref(it) for it in (*tasks, *threading.enumerate()) if not (tasks and it is own)]
+def thread_of_task() -> Caller | None:
+    return weakref.ref(threading.current_thread()) if running_task() else None
+
+
+def living_threads() -> list[Caller]:
+    return [weakref.ref(it) for it in threading.enumerate()]
+
+
+def living_tasks() -> list[Caller]:
+    """Lists those of the caller's event loop. No other loop is within reach."""
+    return [weakref.ref(it) for it in sys.modules["asyncio"].all_tasks()]
 
 
 def forget_ended(records: dict[Caller, Any]) -> None:

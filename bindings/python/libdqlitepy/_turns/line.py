@@ -68,15 +68,8 @@ class Turns(Ownership):
         if verdict is WAIT or (verdict is RUN and self._is_queued(call, in_transaction)):
             self._enqueue(call, scope, in_transaction)
             return WAIT
-        # The caller that finds an ended flow's changes may be a stranger, so its error or rollback settles nothing for others.
-        if (verdict is DROP or call.purpose == "rollback") and rules.row_of_transaction(self, call, in_transaction) == "left":
-            self.heirs = dict.fromkeys([*(it for it, owes in self.heirs.items() if owes and it()), *callers.living()], True)
-            self.unclaimed += 1
-        elif verdict is DROP and not self.is_heir(call):
-            self.unclaimed -= 1
-        if self.heirs and (call.purpose == "commit" if verdict is DROP else call.purpose == "rollback" or call.ends_losses):
-            callers.forget_ended(self.heirs)
-            self.heirs.update(dict.fromkeys(call.callers, False))
+        if verdict is DROP or call.purpose == "rollback" or call.ends_losses:
+            self._settle(call, in_transaction, has_failed=verdict is DROP)
         if call.purpose == "rollback" and verdict in (RUN, SKIP):
             if scope.snapshot:
                 scope.snapshot.lose()
@@ -85,6 +78,17 @@ class Turns(Ownership):
         if not call.scope.has_failed:
             call.scope = continued(call.scope)
         return verdict
+
+    def _settle(self, call: Call, in_transaction: bool, *, has_failed: bool) -> None:
+        """The caller that finds an ended flow's changes may be a stranger, so its error or rollback helps only itself."""
+        if rules.row_of_transaction(self, call, in_transaction) == "left":
+            self.heirs.note_drop()
+            self.heirs.list_tasks(call)
+            if not has_failed or call.purpose == "commit" or call.flow in self.heirs.invited:
+                self.heirs.settle(call)
+        elif self.heirs:
+            self.heirs.list_tasks(call)
+            self.heirs.settle(call, has_changes=in_transaction if has_failed else None)
 
     def _is_queued(self, call: Call, in_transaction: bool) -> bool:
         """Whether a call that may run has to let an earlier one go first."""

@@ -9,6 +9,7 @@ from libdqlitepy import _steps, errors
 from libdqlitepy._sql.statement import Statement, ending_of, plain_ending_of
 from libdqlitepy._turns import callers, messages
 from libdqlitepy._turns.empty import EmptyTransaction
+from libdqlitepy._turns.heirs import Heirs
 from libdqlitepy._turns.membership import Membership
 from libdqlitepy._turns.repeat import Repeats
 from libdqlitepy._turns.scopes import Block, Call, Level, Scope, read_only_error
@@ -30,10 +31,7 @@ class Ownership:
         """The flow of the latest call that could begin a transaction. This flow owns an open one that no scope owns."""
         self.hidden_writer: callers.Caller | None = None  # whose transaction `in_transaction` has denied to another flow
         self._exclusive = 0  # grows at the start and the end of each transaction that nobody may join, and so is odd inside
-        self.heirs: dict[
-            callers.Caller, bool
-        ] = {}  # whose commit may mean dropped changes, until its own rollback or failed commit
-        self.unclaimed = 0  # how many empty commits may mean such changes, even from flows that started later
+        self.heirs = Heirs()
         self.repeats: Repeats | None = None  # of the run_transaction whose transaction is open
         self.untold: dict[callers.Caller, str] = {}
         """The error for the next call of each thread or task that has lost changes outside its calls."""
@@ -78,6 +76,21 @@ class Ownership:
         self.hidden_writer = writer
         return False
 
+    def shows_debt(self, is_open: Callable[[], bool]) -> bool:
+        """Whether the caller's commit would fail because of an ended caller's changes. The caller lacks the lock."""
+        writer, scope = self.writer, self.scopes.current()
+        if isinstance(scope, Level):
+            return False
+        # In this order, an open transaction cannot be that of the next writer.
+        is_left = writer and callers.has_ended(writer) and is_open() and writer is self.writer
+        if not is_left or self.owner or self.empty.is_open or self.allows_handover:
+            call = Call(scope, scope, None, "commit", timeout=0, since=0) if self.heirs else None
+            if not (call and self.heirs.owes(call, has_changes=False)):
+                return False
+        callers.forget_ended(self.heirs.invited)
+        self.heirs.invited[callers.flow()] = None
+        return True
+
     def hides_changes(self, session: int) -> bool:
         """Whether the program may have skipped the commit of the open transaction, because `in_transaction` was false."""
         return _steps.in_transaction(session) == 1 and self.writer is self.hidden_writer is not callers.flow()
@@ -89,9 +102,6 @@ class Ownership:
     def may_rely_on_lock(self, scope: Scope) -> bool:
         """Whether a later change in the empty transaction may depend on what this scope reads."""
         return (isinstance(scope, Level) and scope.read_only) or not self.has_own_transaction(scope)
-
-    def is_heir(self, call: Call) -> bool:
-        return any(map(self.heirs.get, call.callers))
 
     def note_stop(self) -> None:
         """Follows a cancellation or an interrupt, which may have ended the transaction."""

@@ -55,10 +55,17 @@ _TABLE = {
 def decide(turns: Ownership, call: Call, *, in_transaction: bool) -> Verdict:
     column = "no end" if has_nothing_to_end(turns, call, in_transaction) else call.purpose
     row, scope = row_of_transaction(turns, call, in_transaction), call.scope.live()
-    if call.purpose == "commit" and call.wake and row in ("free", "own", "empty") and not turns.has_own_transaction(scope):
-        is_late_heir = turns.unclaimed and row == "free" and scope is turns.outside and call.flow not in turns.heirs
-        row = "left" if is_late_heir or turns.is_heir(call) else row
+    if turns.heirs and call.wake and row in ("free", "own", "empty") and not turns.has_own_transaction(scope):
+        row = "left" if means_dropped_changes(turns, call, in_transaction) else row
     return _TABLE[row][_COLUMNS.index(column)]
+
+
+def means_dropped_changes(turns: Ownership, call: Call, in_transaction: bool) -> bool:
+    if call.purpose != "commit":
+        return call.purpose == "change" and not call.ends_losses and call.flow in turns.heirs.invited
+    if in_transaction or call.scope.live() is turns.outside:
+        return turns.heirs.owes(call, has_changes=in_transaction) or call.flow in turns.heirs.invited
+    return turns.heirs.is_heir(call)
 
 
 def has_nothing_to_end(turns: Ownership, call: Call, in_transaction: bool) -> bool:
@@ -66,7 +73,7 @@ def has_nothing_to_end(turns: Ownership, call: Call, in_transaction: bool) -> bo
     if call.purpose not in ("commit", "rollback") or not isinstance(scope := call.scope.live(), Block):
         return False
     has_waiters = call.purpose == "commit" and scope.waiters not in ([], [call])
-    if has_waiters or turns.is_heir(call) or _has_ended(turns, scope, call):
+    if has_waiters or turns.heirs.is_heir(call) or _has_ended(turns, scope, call):
         return False
     return turns.outermost() not in (scope, scope.acts_for) if turns.owner else not in_transaction
 

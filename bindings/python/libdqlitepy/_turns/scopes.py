@@ -109,7 +109,7 @@ class Call:
         self.origin = origin
         """The scope in which its work was started, and which may have been left since."""
         self.flow, self.thread, self.since = callers.flow(), threading.get_ident(), since
-        self.callers = (self.flow, callers.task_or_thread(), weakref.ref(threading.current_thread()))
+        self.task_or_thread, self.thread_of_task = callers.task_or_thread(), callers.thread_of_task()
         self.wake: Callable[[], object] | None = None
         """Ends its pause. A call inside another call has none, because it cannot wait."""
         self.pause = 0.0

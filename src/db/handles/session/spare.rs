@@ -63,9 +63,17 @@ impl SharedSession {
     #[inline]
     pub(super) fn prepare_for_spares(&self, core: &mut Session) {
         match self.lender.get() {
-            Some(_) => core.give_rowid(*self.rowid.lock()),
+            Some(lender) => {
+                core.give_rowid(*self.rowid.lock());
+                core.settings.lacks_counters = !lender.upgrade().is_some_and(|it| it.has_lent_to(self));
+            }
             None => self.take_back(core, None),
         }
+    }
+
+    fn has_lent_to(&self, spare: &Self) -> bool {
+        let borrower = self.borrower.lock();
+        borrower.as_ref().is_some_and(|it| std::ptr::eq(it.as_ptr(), spare))
     }
 
     /// Ends the loan of the connections, unless `keeper` has them.
@@ -85,11 +93,7 @@ impl SharedSession {
     pub(super) fn give_back(&self) {
         if let Some(lender) = self.lender.get().and_then(Weak::upgrade)
             && let Some(mut core) = lender.idle_core()
-            && lender
-                .borrower
-                .lock()
-                .as_ref()
-                .is_some_and(|it| std::ptr::eq(it.as_ptr(), self))
+            && lender.has_lent_to(self)
         {
             lender.take_back(&mut core, None);
         }

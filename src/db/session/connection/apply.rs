@@ -26,6 +26,7 @@ pub(super) struct Applied {
     has_state: bool,
     /// The value of last_insert_rowid(), while a spare session has the connection.
     rowid: i64,
+    lacks_counters: bool,
 }
 
 impl Connection {
@@ -115,6 +116,22 @@ impl Connection {
         Ok(())
     }
 
+    /// Makes the leader refuse changes() and its like for good, even inside a view.
+    pub(in crate::db::session) fn drop_counters(&mut self, deadline: Instant) -> Attempt<()> {
+        if !self.lacks_counters() {
+            match self.command("PRAGMA dqlitepy_no_counters", &[], deadline) {
+                // Older leaders ignore the PRAGMA, or refuse it on a restricted connection.
+                Ok(()) | Err(Failed::Refused(_)) => self.live.applied.lacks_counters = true,
+                Err(failed) => return Err(failed),
+            }
+        }
+        Ok(())
+    }
+
+    pub(in crate::db::session) fn lacks_counters(&self) -> bool {
+        self.live.applied.lacks_counters
+    }
+
     /// Sets last_insert_rowid() for a spare. Returns false if the node cannot do that. No request sets it to 0.
     pub(in crate::db::session) fn set_rowid(&mut self, rowid: i64, deadline: Instant) -> Attempt<bool> {
         if rowid != self.live.applied.rowid && rowid != 0 && !self.has_request_ahead() {
@@ -154,6 +171,7 @@ impl Connection {
         (applied.busy_limit, applied.has_state, applied.rowid) = (None, false, 0);
         if has_settings
             || applied.fence.is_some()
+            || applied.lacks_counters
             || conn.is_some_and(|conn| !conn.reset_before_next(applied.column_info))
         {
             self.close();
