@@ -218,7 +218,7 @@ class Ownership:
             if message:
                 self.untold[caller] = message
             raise
-        self.heirs, self.unclaimed = {}, 0
+        self.heirs = Heirs()
         self.forget_losses()
 
     def tell_loss(self) -> None:
