@@ -9,6 +9,7 @@ from contextlib import suppress
 
 import pytest
 from support import PROGRAM
+from support.harness import Worker
 from support.metrics import metric_values
 
 from .hosts import PROGRAMS, execute, need
@@ -62,16 +63,30 @@ def backed_up_until(cluster):
     return max(times, default=0) - 2
 
 
+def new_secret(cluster):
+    """Takes the harness's waiver of TLS from the hosts, and gives their observer a certificate."""
+    secret, certificates = cluster.work / "secret", cluster.work / "certificates"
+    execute(PROGRAM, "secret", secret)
+    execute(PROGRAM, "certs", "--tls-secret", secret, certificates, "--admin", "observer")
+    cluster.net.is_trusted = False
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("DQLITEPY_TLS_CERT", str(certificates / "observer/cluster.crt"))
+        patch.setenv("DQLITEPY_TLS_KEY", str(certificates / "observer/cluster.key"))
+        cluster.observer = Worker(cluster.net, cluster.observer_host, cluster.work, "observer")
+    cluster.workers.append(cluster.observer)
+    return secret
+
+
 def survives_its_hosts(kind, cluster, way="--mount"):
     recipe, store = Recipe(kind.__name__), cluster.work / "store"
     recipe.command = recipe.command.replace("--mount", way)
     need(PROGRAMS / recipe.name / "complete")
     execute(PROGRAM, "backup", "--create", store)
-    balancer = Balancer(cluster)
+    secret, balancer = new_secret(cluster), Balancer(cluster)
 
     def boot(*machines):
         for machine in machines:
-            machine.boot(recipe, "--backup", store, "--restore-from", store, owner=kind.owner)
+            machine.boot(recipe, "--tls-secret", secret, "--backup", store, "--restore-from", store, owner=kind.owner)
 
     def successor_of(former):
         active = balancer.wait_for_one_of([machine for machine in cluster.nodes if machine is not former])
