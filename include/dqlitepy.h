@@ -10,7 +10,7 @@
  *        to read       dqlitepy_session_query_values, dqlitepy_rows_step, dqlitepy_rows_row, dqlitepy_rows_close
  *        to end        dqlitepy_session_close, dqlitepy_shutdown
  *        for errors    dqlitepy_last_error, dqlitepy_free
- *   2. Applications: prepared statements, leases, pools, and queues for event loops
+ *   2. Applications: prepared statements, leases, pools, queues for event loops, and requests for drivers
  *   3. The Go shim's functions, for the package dqlitepy. They also create the nodes and clients of the next group
  *   4. Administration: options of nodes, members, backups, metrics and TLS
  *   5. For the program dqlitepy: pages and data directories
@@ -481,6 +481,61 @@ extern "C" {
 #define DQLITEPY_RESTORE_EMPTY_FIRST 2
 
 /**
+ * Action of a request: runs its single entry. Since 0.10.0.
+ */
+#define DQLITEPY_REQUEST_RUN 0
+
+/**
+ * Action of a request: runs its entries as dqlitepy_session_run_whole does. Since 0.10.0.
+ */
+#define DQLITEPY_REQUEST_WHOLE 1
+
+/**
+ * Action of a request: begins an IMMEDIATE transaction that no statement can commit. Since 0.10.0.
+ */
+#define DQLITEPY_REQUEST_BEGIN 2
+
+/**
+ * Action of a request: the same for a DEFERRED transaction. Since 0.10.0.
+ */
+#define DQLITEPY_REQUEST_BEGIN_DEFERRED 3
+
+/**
+ * Action of a request: the same for a read-only transaction. Since 0.10.0.
+ */
+#define DQLITEPY_REQUEST_BEGIN_READ_ONLY 4
+
+/**
+ * Action of a request: commits. After any failure, send DQLITEPY_REQUEST_ROLLBACK. Since 0.10.0.
+ */
+#define DQLITEPY_REQUEST_COMMIT 5
+
+/**
+ * Action of a request: ends any transaction, and also succeeds without one. Since 0.10.0.
+ */
+#define DQLITEPY_REQUEST_ROLLBACK 6
+
+/**
+ * Flag of a request: the answer has only the changes. Since 0.10.0.
+ */
+#define DQLITEPY_REQUEST_NO_ROWS 16
+
+/**
+ * Flag of DQLITEPY_REQUEST_RUN: the answer has only the first rows of a long result. Since 0.10.0.
+ */
+#define DQLITEPY_REQUEST_FIRST_ROWS 32
+
+/**
+ * Flag of a request: an entry may hold several statements. Since 0.10.0.
+ */
+#define DQLITEPY_REQUEST_SCRIPT 64
+
+/**
+ * Flag of a request: statements that leave state in the session are refused with DQLITEPY_MISUSE. Since 0.10.0.
+ */
+#define DQLITEPY_REQUEST_SHARED 128
+
+/**
  * Log level: details for finding a fault. Since 0.2.0.
  */
 #define DQLITEPY_LOG_DEBUG 1
@@ -531,9 +586,12 @@ typedef struct {
   int64_t integer;
   double real;
   /**
-   * Bytes of a text, blob or ISO8601 time; a text is not NUL-terminated.
+   * Bytes of a text, blob or ISO8601 time; the text of a row is not NUL-terminated.
    */
   const void *data;
+  /**
+   * The number of bytes. For a parameter's text that ends with a NUL it may be -1, since 0.10.0.
+   */
   uint64_t size;
 } dqlitepy_value;
 
@@ -669,7 +727,7 @@ typedef struct {
 typedef int (*dqlitepy_pages_callback)(void *data, const dqlitepy_page_run *run);
 
 /**
- * The result of an asynchronous request that was submitted to a queue, as returned by dqlitepy_queue_poll.
+ * The result of a request, as returned by dqlitepy_queue_poll or dqlitepy_session_request.
  */
 typedef struct {
   /**
@@ -685,7 +743,7 @@ typedef struct {
    */
   int sqlite_code;
   /**
-   * The error message, or NULL if the request succeeded. The caller frees it with dqlitepy_free.
+   * The error message. After a success it is NULL, or the answer of dqlitepy_session_request. The caller frees it with dqlitepy_free.
    */
   char *message;
   /**
@@ -704,6 +762,7 @@ typedef struct {
    * The number of SQL bytes that a prepare request consumed, as in `tail_out` of dqlitepy_session_prepare. For
    * dqlitepy_queue_session_await_change, the database's new version, as in `version_out` of dqlitepy_session_await_change.
    * After a failure of dqlitepy_queue_session_run_whole, the position of the failed statement, from 1, or else 0.
+   * With an answer in `message`, its size in bytes.
    */
   uint64_t tail;
 } dqlitepy_completion;
@@ -3105,6 +3164,110 @@ int dqlitepy_sql_classify(const char *sql,
                           int64_t sql_size,
                           char **keyword_out,
                           int *flags_out);
+
+/**
+ * Runs statements with their values, or begins or ends a transaction. docs/reference/requests.md has the formats and the rules.
+ *
+ * @param session the session
+ * @param number names the call for dqlitepy_session_cancel, and rises from call to call; 0 if it is never cancelled
+ * @param how one action, such as DQLITEPY_REQUEST_RUN, plus any flags
+ * @param request `size` bytes, which are read only during the call; may be NULL if `size` is 0
+ * @param size the number of bytes
+ * @param result_out receives the result, also after a failure. After a success `message` is the answer, of `tail` bytes, or NULL for
+ *   an empty one, and `handle` is 0 unless more rows follow. The caller frees `message` with dqlitepy_free, and closes `handle`
+ * @note Blocks as dqlitepy_session_exec.
+ * @return as dqlitepy_session_exec. For DQLITEPY_REQUEST_WHOLE as dqlitepy_session_run_whole, and `tail` is then the position of the
+ *   entry that has failed, from 1, or else 0
+ * @since 0.10.0
+ */
+int dqlitepy_session_request(dqlitepy_handle session,
+                             uint64_t number,
+                             int how,
+                             const void *request,
+                             uint64_t size,
+                             dqlitepy_completion *result_out);
+
+/**
+ * Returns the next rows after an answer whose `handle` was not 0, in the same format.
+ *
+ * @param rows that handle, which the caller still closes with dqlitepy_rows_close
+ * @param number as for dqlitepy_session_request
+ * @param result_out as for dqlitepy_session_request. Its `handle` is `rows` if still more follow, and otherwise 0
+ * @note Blocks as dqlitepy_rows_step, but not if dqlitepy_queue_rows_more has completed since the last answer.
+ * @return DQLITEPY_OK, or an error of dqlitepy_rows_step
+ * @since 0.10.0
+ */
+int dqlitepy_rows_answer(dqlitepy_handle rows, uint64_t number, dqlitepy_completion *result_out);
+
+/**
+ * Cancels the session's calls whose numbers are at most `number`, also those that have not begun.
+ *
+ * A running call ends as after dqlitepy_session_interrupt, and a later one returns DQLITEPY_INTERRUPTED without running. Calls with a
+ * higher number or with 0 are not affected, so a cancellation may also come too late.
+ *
+ * @param session the session
+ * @param number a number for dqlitepy_session_request or dqlitepy_rows_answer
+ * @note Does not block.
+ * @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
+ * @since 0.10.0
+ */
+int dqlitepy_session_cancel(dqlitepy_handle session,
+                            uint64_t number);
+
+/**
+ * Tells a driver whether to repeat a transaction, by the rules of dqlitepy_session_run_transaction.
+ *
+ * Call it after DQLITEPY_TRANSACTION_LOST and the DQLITEPY_REQUEST_ROLLBACK that follows, unless the user has cancelled a call.
+ *
+ * @param session the session
+ * @param attempts how often the transaction has run
+ * @param elapsed_ms the milliseconds since its first attempt began
+ * @param repeat_out receives 1 or 0
+ * @note Does not block.
+ * @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
+ * @since 0.10.0
+ */
+int dqlitepy_session_may_repeat(dqlitepy_handle session,
+                                unsigned int attempts,
+                                uint64_t elapsed_ms,
+                                int *repeat_out);
+
+/**
+ * Queues an asynchronous dqlitepy_session_request, whose `result_out` is the queue's result. Cancel it with dqlitepy_queue_cancel.
+ *
+ * @param queue the queue
+ * @param token is returned with the result
+ * @param session the session
+ * @param how as for dqlitepy_session_request
+ * @param request as for dqlitepy_session_request
+ * @param size the number of bytes
+ * @note Does not block.
+ * @return as described for dqlitepy_queue_open
+ * @since 0.10.0
+ */
+int dqlitepy_queue_session_request(dqlitepy_handle queue,
+                                   uint64_t token,
+                                   dqlitepy_handle session,
+                                   int how,
+                                   const void *request,
+                                   uint64_t size);
+
+/**
+ * Queues an asynchronous dqlitepy_open. The result's `handle` is the new session.
+ *
+ * A cancellation takes effect when the node has started, and leaves it running. Relative paths depend on the working directory at the
+ * time when the request runs.
+ *
+ * @param queue the queue
+ * @param token is returned with the result
+ * @param uri as for dqlitepy_open
+ * @note Does not block.
+ * @return as described for dqlitepy_queue_open
+ * @since 0.10.0
+ */
+int dqlitepy_queue_session_open_uri(dqlitepy_handle queue,
+                                    uint64_t token,
+                                    const char *uri);
 
 /* ======== Administration - nodes ======== */
 

@@ -42,7 +42,7 @@ typedef void (*function)(void);
  *   64 bits, F double; o output, T output of text, H output of a handle; v values, w room for values, C their number,
  *   K room for completions, b bytes, B their number, P callback of progress, G of pages, L of messages, x its data, X what is freed
  *   y handle of a lease, O room for a column's description, Y entry point of an extension, R URI, W callback of a transaction
- *   M list of statements
+ *   M list of statements, Q request with Z its size and J its action, A room for its result
  */
 static const struct callee {
 	const char *name, *signature;
@@ -206,6 +206,12 @@ static const struct callee {
 	CALLEE(queue_statement_query, "iqUm"),
 	CALLEE(queue_statement_exec_batch, "iqUm"),
 	CALLEE(queue_session_run_whole, "iqUeMC"),
+	CALLEE(queue_session_open_uri, "iqUR"),
+	CALLEE(queue_session_request, "iqUeJQZ"),
+	CALLEE(session_request, "ieUJQZA"),
+	CALLEE(rows_answer, "irUA"),
+	CALLEE(session_cancel, "ieU"),
+	CALLEE(session_may_repeat, "ieuUo"),
 	CALLEE(rows_next_result, "irH"),
 	CALLEE(queue_rows_more, "iqUr"),
 	CALLEE(queue_rows_close, "iqUr"),
@@ -391,6 +397,8 @@ static dqlitepy_column columns[] = { { .size = sizeof(dqlitepy_column) }, { .siz
 static const int64_t numbers[] = { 1, 0, -1, 2, 7, 1000, INT_MAX, INT_MIN, UINT_MAX, INT64_MAX, INT64_MIN, 1ll << 40 };
 static const int64_t sizes[] = { -1, 0, 1, -2, INT64_MIN };
 static const int64_t lengths[] = { ARRAY, 0, 1, 3 };
+static const int64_t request_sizes[] = { 16, 0, 1, 8, 15 };
+static const int64_t actions[] = { 0, 1, 6, 7, 16, 32, 33, 48, 64 + 128, 6 + 128, -1, INT_MAX, INT_MIN };
 static const double reals[] = { 1.5, 0, -0.0, 1e308, -1e308 };
 
 #define TEXTS(...) \
@@ -471,6 +479,13 @@ static uint64_t argument(char kind, int place, int i, int *count)
 		TEXTS("test.db", NULL, "", "a/b.db", "../x", ":memory:", "file:x?mode=memory", "a?b", huge, BAD_UTF8, ".", "\n", "a b");
 	case 'N':
 		TEXTS("name", NULL, "", ":name", "a b", "\"", "'; DROP TABLE t; --", huge, BAD_UTF8, "?1", "@", "\n");
+	case 'Q': {
+		static const char requests[][16] = { "\10\0\0\0SELECT 1", "\7\0\0\0SELECT?\1\0\0\0\5", "\377\377\377\377", "\0\0\0\0\1\0\0\0\77", "" };
+		*count = 6;
+		return i % 6 == 5 ? 0 : (uintptr_t)requests[i % 6];
+	}
+	case 'Z': NUMBERS(request_sizes);
+	case 'J': NUMBERS(actions);
 	case 'z': NUMBERS(sizes);
 	case 'i':
 	case 'u':
@@ -487,6 +502,7 @@ static uint64_t argument(char kind, int place, int i, int *count)
 	case 'T':
 	case 'H':
 	case 'w':
+	case 'A':
 	case 'K': *count = 2; return i % 2 ? 0 : (uintptr_t)scratch[place];
 	case 'P': *count = 2; return i % 2 ? 0 : (uintptr_t)told;
 	case 'G': *count = 2; return i % 2 ? 0 : (uintptr_t)paged;
@@ -592,6 +608,8 @@ static void tidy_up(const struct callee *callee, const uint64_t *arguments, int 
 		char kind = callee->signature[p + 1];
 		if (kind == 'T' && arguments[p] && rc == 0)
 			dqlitepy_free(*(char **)arguments[p]);
+		if (kind == 'A' && arguments[p])
+			dqlitepy_free(((dqlitepy_completion *)arguments[p])->message);
 		if (kind == 'H' && arguments[p] && rc == 0)
 			close_any(*(dqlitepy_handle *)arguments[p]);
 	}

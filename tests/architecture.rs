@@ -55,7 +55,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
         ],
     ),
     ("handle", &["queue", "node", "client", "db", "extension"]),
-    ("queue", &["node", "client", "db", "net"]),
+    ("queue", &["open", "node", "client", "db", "net"]),
     (
         "node",
         &[
@@ -138,6 +138,7 @@ const PARTS: &[(&str, &[&str])] = &[
             "reindex",
             "backup",
             "shared_state",
+            "polled_interrupts",
             "transport",
             "group_commit",
             "outdated_indexes",

@@ -7,7 +7,6 @@
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
-#include <string.h>
 
 #include "dqlitepy.h"
 
@@ -26,7 +25,7 @@ static int store(void *texts, dqlitepy_handle db)
 {
 	int code = dqlitepy_session_exec(db, "CREATE TABLE IF NOT EXISTS greeting (id INTEGER PRIMARY KEY, text TEXT)", -1, NULL, NULL);
 	for (const char **text = texts; code == DQLITEPY_OK && *text != NULL; text++) {
-		dqlitepy_value value = { .type = DQLITEPY_TEXT, .data = *text, .size = strlen(*text) };
+		dqlitepy_value value = { .type = DQLITEPY_TEXT, .data = *text, .size = -1 };
 		code = dqlitepy_session_exec_values(db, "INSERT INTO greeting (text) VALUES (?)", -1, &value, 1, NULL, NULL);
 	}
 	return code;

@@ -11,6 +11,7 @@ mod handles;
 mod lease;
 mod name;
 mod outdated_indexes;
+pub(crate) mod polled_interrupts;
 mod reindex;
 mod repeat;
 mod session;
@@ -39,6 +40,7 @@ use crate::render::JsonArray;
 
 pub(crate) use crate::db::handles::bound_statement::BoundStatement;
 pub(crate) use crate::db::handles::prepared_statement::PreparedStatement;
+pub(crate) use crate::db::handles::request::{Action, Answer, Manner, Wanted};
 pub(crate) use crate::db::handles::rows::{Next, ResultRows};
 pub(crate) use crate::db::handles::session::{Mode, SharedSession, Subscription};
 pub(crate) use crate::db::lease::{Home as LeaseHome, Lease};

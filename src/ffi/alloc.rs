@@ -154,6 +154,11 @@ unsafe fn carry(from: *mut u8, to: *mut u8, size: usize) {
 pub(super) fn into_c_string(mut bytes: Vec<u8>) -> *mut c_char {
     debug_assert!(!bytes.contains(&0));
     bytes.push(0);
+    into_block(bytes)
+}
+
+/// Converts one byte or more into a block that the caller owns. Returns NULL if memory runs out.
+pub(super) fn into_block(bytes: Vec<u8>) -> *mut c_char {
     let (size, room) = (bytes.len(), bytes.capacity());
     if reserve::holds(bytes.as_ptr()) {
         return from_reserve(&bytes);

@@ -181,17 +181,22 @@ pub(super) unsafe fn parameter<'a>(pointer: *const c_void, size: u64, index: c_i
 /// Converts a caller's `dqlitepy_value` for the SQL parameter `index` to a borrowed `Value`.
 ///
 /// # Safety
-/// `value.data` meets the requirements of `bytes`, if the type has bytes.
+/// `value.data` meets the requirements of `bytes`, if the type has bytes. A text of the size -1 ends with a NUL.
 pub(super) unsafe fn value<'a>(value: &dqlitepy_value, index: c_int) -> Result<Value<'a>> {
     // SAFETY: the caller's promise.
     let bytes = || unsafe { parameter(value.data, value.size, index) };
+    let text = || match value.size {
+        // SAFETY: not NULL, and otherwise the caller's promise.
+        u64::MAX if !value.data.is_null() => Ok(unsafe { CStr::from_ptr(value.data.cast()) }.to_bytes()),
+        _ => bytes(),
+    };
     Ok(match value.r#type {
         ret::DQLITEPY_NULL => Value::Null,
         ret::DQLITEPY_INTEGER => Value::Integer(value.integer),
         ret::DQLITEPY_FLOAT => Value::Real(value.real),
-        ret::DQLITEPY_TEXT => Value::Text(bytes()?),
+        ret::DQLITEPY_TEXT => Value::Text(text()?),
         ret::DQLITEPY_BLOB => Value::Blob(bytes()?),
-        ret::DQLITEPY_ISO8601 => Value::Iso8601(bytes()?),
+        ret::DQLITEPY_ISO8601 => Value::Iso8601(text()?),
         ret::DQLITEPY_UNIXTIME => Value::UnixTime(value.integer),
         ret::DQLITEPY_BOOLEAN => Value::Boolean(u64::from(value.integer != 0)),
         unknown => {

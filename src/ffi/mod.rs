@@ -54,6 +54,8 @@ mod pager;
 
 mod queue;
 
+mod requests;
+
 mod directory;
 mod log;
 mod metrics;
@@ -94,13 +96,15 @@ pub struct dqlitepy_value {
     pub r#type: c_int,
     pub integer: i64,
     pub real: f64,
-    /// Bytes of a text, blob or ISO8601 time; a text is not NUL-terminated.
+    /// Bytes of a text, blob or ISO8601 time; the text of a row is not NUL-terminated.
     pub data: *const c_void,
+    /// The number of bytes. For a parameter's text that ends with a NUL it may be -1, since 0.10.0.
     pub size: u64,
 }
 
-/// The result of an asynchronous request that was submitted to a queue, as returned by dqlitepy_queue_poll.
+/// The result of a request, as returned by dqlitepy_queue_poll or dqlitepy_session_request.
 #[repr(C)]
+#[derive(Default)]
 pub struct dqlitepy_completion {
     /// The token that the caller gave with the request.
     pub token: u64,
@@ -108,7 +112,7 @@ pub struct dqlitepy_completion {
     pub code: c_int,
     /// SQLite's extended result code of the failure; 0 if the error is not SQLite's.
     pub sqlite_code: c_int,
-    /// The error message, or NULL if the request succeeded. The caller frees it with dqlitepy_free.
+    /// The error message. After a success it is NULL, or the answer of dqlitepy_session_request. The caller frees it with dqlitepy_free.
     pub message: *mut c_char,
     /// The handle of the session, statement or rows that the request created, or 0 if it created none. The caller closes it.
     pub handle: dqlitepy_handle,
@@ -119,6 +123,7 @@ pub struct dqlitepy_completion {
     /// The number of SQL bytes that a prepare request consumed, as in `tail_out` of dqlitepy_session_prepare. For
     /// dqlitepy_queue_session_await_change, the database's new version, as in `version_out` of dqlitepy_session_await_change.
     /// After a failure of dqlitepy_queue_session_run_whole, the position of the failed statement, from 1, or else 0.
+    /// With an answer in `message`, its size in bytes.
     pub tail: u64,
 }
 

@@ -6,7 +6,7 @@ use std::mem::MaybeUninit;
 use std::sync::Arc;
 
 use crate::client::Connector;
-use crate::db::{BoundStatement, PreparedStatement, ResultRows, SharedSession, without_rows};
+use crate::db::{Answer, BoundStatement, PreparedStatement, ResultRows, SharedSession, without_rows};
 use crate::error::{Error, Kind, Result};
 use crate::ffi::guard::{guard, guard_always_on, guard_on, guard_release, message_of, remove_with_error, with};
 use crate::ffi::{alloc, args, dqlitepy_completion, dqlitepy_handle, dqlitepy_value, object, ret, rows_handle};
@@ -17,7 +17,7 @@ use crate::queue::{Completion, Outcome, Queue, Work};
 use crate::tls;
 
 /// Reserves a slot in the queue, then submits the request that the closure `work` creates.
-fn submit(queue: dqlitepy_handle, token: u64, work: impl FnOnce() -> Result<Work>) -> Result<()> {
+pub(super) fn submit(queue: dqlitepy_handle, token: u64, work: impl FnOnce() -> Result<Work>) -> Result<()> {
     let place = object::<Queue>(queue)?.reserve()?;
     place.submit(token, work()?)
 }
@@ -664,22 +664,34 @@ pub(super) unsafe fn text_and_values<'a>(
 
 /// Writes `completion` to the caller's C struct. Creates a handle for any session, statement or rows in the result.
 fn write(completion: Completion, place: &mut MaybeUninit<dqlitepy_completion>) {
-    let mut c = dqlitepy_completion {
-        token: completion.token,
-        code: ret::DQLITEPY_OK,
-        sqlite_code: 0,
-        message: std::ptr::null_mut(),
-        handle: 0,
-        last_insert_id: 0,
-        rows_affected: 0,
-        tail: 0,
-    };
-    if let Err(error) = completion.outcome.and_then(|outcome| fill(&mut c, outcome)) {
-        c.code = ret::code(&error);
+    let place = place.write(dqlitepy_completion::default());
+    // The place has the error.
+    let _ = complete(place, completion.token, completion.outcome);
+}
+
+/// Fills a cleared result. Also returns the error that it has written there.
+pub(super) fn complete(c: &mut dqlitepy_completion, token: u64, outcome: Result<Outcome>) -> Result<()> {
+    c.token = token;
+    outcome.and_then(|outcome| fill(c, outcome)).inspect_err(|error| {
+        c.code = ret::code(error);
         c.sqlite_code = error.sqlite_code();
-        c.message = alloc::into_c_string(message_of(&error).into_bytes());
+        c.message = alloc::into_c_string(message_of(error).into_bytes());
+    })
+}
+
+fn hand_over(c: &mut dqlitepy_completion, Answer { bytes, rest }: Answer) -> Result<()> {
+    let size = bytes.len();
+    if size == 0 {
+        return Ok(());
     }
-    place.write(c);
+    let rows = rest.map_or(Ok(0), rows_handle)?;
+    let block = alloc::into_block(bytes);
+    if block.is_null() {
+        drop(handle::remove::<ResultRows>(rows));
+        return Err(without_rows(true, memory::none_for(size, "the answer")));
+    }
+    (c.message, c.tail, c.handle) = (block, size as u64, rows);
+    Ok(())
 }
 
 fn fill(c: &mut dqlitepy_completion, outcome: Outcome) -> Result<()> {
@@ -700,6 +712,7 @@ fn fill(c: &mut dqlitepy_completion, outcome: Outcome) -> Result<()> {
             c.tail = position as u64 + 1;
             return Err(error);
         }
+        Outcome::Answer(answer) => hand_over(c, answer)?,
         Outcome::Version(version) => c.tail = version,
     }
     Ok(())

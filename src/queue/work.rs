@@ -3,15 +3,19 @@
 use std::sync::Arc;
 
 use crate::client::{Cancel, Connector, WakeSlot, cancelled};
-use crate::db::{BoundStatement, Changes, PreparedStatement, ResultRows, SharedSession, Ticket, leaves_open};
+use crate::db::{
+    Answer, BoundStatement, Changes, Manner, PreparedStatement, ResultRows, SharedSession, Ticket, leaves_open,
+};
 use crate::error::{Error, Kind, Result};
 use crate::limits::{self, Timeout};
 use crate::node::Node;
+use crate::open;
 
 /// A request for the queue to execute. It owns all its data, and borrows nothing from the caller.
 pub(crate) enum Work {
     OpenOnNode(Arc<Node>, String),
     OpenAt(Arc<Connector>, String),
+    OpenUri(String),
     /// Executes SQL text that may contain any number of statements.
     Script(Arc<SharedSession>, String),
     Select(Arc<SharedSession>, String),
@@ -20,6 +24,7 @@ pub(crate) enum Work {
     Query(BoundStatement),
     Batch(BoundStatement),
     Whole(Arc<SharedSession>, Vec<BoundStatement>),
+    Request(Arc<SharedSession>, Manner, Box<[u8]>),
     LoadRows(Arc<ResultRows>),
     CloseRows(Arc<ResultRows>),
     CloseSession(Arc<SharedSession>),
@@ -35,6 +40,7 @@ pub(crate) enum Outcome {
     Rows(ResultRows),
     /// The result of each statement of a whole transaction.
     Committed(Vec<ResultRows>),
+    Answer(Answer),
     /// A whole transaction has failed because of the statement at this position.
     FailedAt(usize, Error),
     /// The new version (change counter) of a database that has changed.
@@ -55,11 +61,11 @@ impl Work {
     /// Returns the session that this request uses, or None if the request opens a session. A session's requests run in order.
     pub(super) fn session(&self) -> Option<&Arc<SharedSession>> {
         match self {
-            Self::OpenOnNode(..) | Self::OpenAt(..) => None,
+            Self::OpenOnNode(..) | Self::OpenAt(..) | Self::OpenUri(_) => None,
             Self::Script(session, _) | Self::Select(session, _) | Self::Prepare(session, _) => Some(session),
             Self::Exec(bound) | Self::Query(bound) | Self::Batch(bound) => Some(bound.session()),
             Self::LoadRows(rows) | Self::CloseRows(rows) => Some(rows.session()),
-            Self::Whole(session, _) | Self::CloseSession(session) => Some(session),
+            Self::Whole(session, _) | Self::Request(session, ..) | Self::CloseSession(session) => Some(session),
         }
     }
 
@@ -72,6 +78,7 @@ impl Work {
         let begins = match self {
             Self::Script(_, sql) | Self::Select(_, sql) => leaves_open(sql),
             Self::Exec(bound) | Self::Query(bound) | Self::Batch(bound) => bound.begins_transaction(),
+            Self::Request(_, how, request) => how.begins(request),
             Self::Whole(..) | Self::LoadRows(_) => false,
             _ => return None,
         };
@@ -120,6 +127,7 @@ impl Work {
                     .map(Box::new)
                     .map(Outcome::Session)
             }
+            Self::OpenUri(uri) => open::open(&uri).map(Box::new).map(Outcome::Session),
             Self::Script(session, sql) => session.exec(&sql).map(Outcome::Changed),
             Self::Select(session, sql) => session.query(&sql).map(loaded),
             Self::Prepare(session, sql) => session
@@ -129,6 +137,7 @@ impl Work {
             Self::Query(bound) => bound.query().map(loaded),
             Self::Batch(bound) => bound.exec_batch().map(changed),
             Self::Whole(session, all) => session.run_whole(&all, failed).map(Outcome::Committed),
+            Self::Request(session, how, request) => session.request(how, &request, failed).map(Outcome::Answer),
             Self::LoadRows(rows) => rows.load().map(|()| Outcome::Done),
             Self::CloseRows(rows) => rows.close().map(|()| Outcome::Done),
             Self::CloseSession(session) => {

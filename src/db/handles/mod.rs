@@ -2,7 +2,10 @@
 
 pub(super) mod bound_statement;
 mod feed;
+mod first_parts;
+mod numbered;
 pub(super) mod prepared_statement;
+pub(super) mod request;
 pub(super) mod rows;
 pub(super) mod script;
 pub(super) mod session;

@@ -3,6 +3,7 @@
 mod calls;
 mod changes;
 mod leases;
+mod managed;
 mod settings;
 mod spare;
 mod streaming;
@@ -15,6 +16,8 @@ use parking_lot::{Mutex, ReentrantMutex};
 
 use crate::client::{Client, Conn, Connector, ReadIndex, WakeSlot};
 use crate::db::handles::feed::Feed;
+use crate::db::handles::first_parts::FirstParts;
+use crate::db::handles::numbered::NumberedCalls;
 use crate::db::lease::Keeper;
 use crate::db::session::foreign_keys::ForeignKeyMode;
 use crate::db::session::local_reads::Reads;
@@ -77,6 +80,7 @@ pub(crate) struct SharedSession {
     streaming: AtomicU64,
     /// The rest of that result. It cannot end while this is locked, so an interrupt that is meant for it does not hit the next call.
     feed: Mutex<Option<Arc<Feed>>>,
+    pub(super) first_parts: FirstParts,
     /// The connection for which the leader holds a state of all databases.
     pub(in crate::db) hold: Mutex<Option<Box<Conn>>>,
     /// A copy of the transaction state of `core`, readable without its lock.
@@ -107,6 +111,9 @@ pub(crate) struct SharedSession {
     statements: AtomicUsize,
     last_error: Mutex<Option<Error>>,
     interrupts: AtomicU64,
+    pub(crate) numbered: NumberedCalls,
+    /// Whether the last managed transaction may run again if it was lost.
+    may_repeat: AtomicBool,
 }
 
 impl SharedSession {
@@ -182,6 +189,7 @@ impl SharedSession {
             max_result: AtomicU64::new(u64::MAX),
             streaming: AtomicU64::new(0),
             feed: Mutex::default(),
+            first_parts: FirstParts::default(),
             hold: Mutex::default(),
             in_transaction: AtomicBool::new(false),
             closed: AtomicBool::new(false),
@@ -193,6 +201,8 @@ impl SharedSession {
             statements: AtomicUsize::new(0),
             last_error: Mutex::new(None),
             interrupts: AtomicU64::new(0),
+            numbered: NumberedCalls::default(),
+            may_repeat: AtomicBool::new(false),
         })
     }
 

@@ -9,14 +9,14 @@ use crate::db::sql::{Kind as Sql, Statement};
 use crate::error::{Error, Result};
 
 impl Session {
-    pub(in crate::db) fn begin_managed(&mut self, deadline: Instant) -> Result<()> {
+    pub(in crate::db) fn begin_managed(&mut self, begin: &str, deadline: Instant) -> Result<()> {
         if self.in_transaction() {
             return Err(Error::misuse(
                 "this call begins a transaction of its own: commit or roll back the open one first. Threads that share a \
                  session must all use dqlitepy_session_run_transaction",
             ));
         }
-        self.exec(&Statement::of("BEGIN IMMEDIATE"), deadline)?;
+        self.exec(&Statement::of(begin), deadline)?;
         self.is_managed = true;
         Ok(())
     }
@@ -27,6 +27,12 @@ impl Session {
         let done = self.exec(&Statement::of("COMMIT"), deadline);
         done.map(drop)
             .inspect_err(|error| self.keep_managed(error.message(), Cause::of(error)))
+    }
+
+    /// Returns false if the transaction may be committed, or was ended on purpose.
+    pub(in crate::db) fn is_repeatable(&self) -> bool {
+        let loss = self.leader.transaction.cause_of_loss();
+        !matches!(loss, Some(Cause::Stopped | Cause::UnknownCommit))
     }
 
     pub(in crate::db) fn roll_back_managed(&mut self, deadline: Instant) {
@@ -43,7 +49,7 @@ impl Session {
     ) -> Result<Changes> {
         if statement.kind == Sql::Commit {
             return Err(Error::misuse(
-                "a callback's transaction commits only when the callback returns; nothing was committed",
+                "this transaction commits only when its callback returns, or through the driver's commit; nothing was committed",
             ));
         }
         let loss = self.leader.transaction.cause_of_loss();

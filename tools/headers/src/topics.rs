@@ -46,6 +46,7 @@ const TOPICS: &[(&str, &str, &str)] = &[
     ("dqlitepy_session_read_pages", PROGRAM, "pages, for backups"),
     ("dqlitepy_pager_open", PROGRAM, "pagers, for file systems"),
     ("dqlitepy_queue_open", SQL, "queues, for event loops"),
+    ("dqlitepy_session_request", SQL, "requests, for drivers"),
     ("dqlitepy_directory_inspect", PROGRAM, "data directories"),
     ("dqlitepy_set_log_callback", ADMINISTRATION, "log and metrics"),
     ("dqlitepy_set_tls", ADMINISTRATION, "TLS"),

@@ -1,0 +1,68 @@
+//! Gives the values of a request to the parameters of its statements.
+
+use crate::db::sql::value::{Owned, check_no_parameters};
+use crate::db::sql::{Statement, parameters};
+use crate::error::{Error, Result};
+use crate::memory;
+use crate::wire::Value;
+
+/// A value, and its name if it has one.
+pub(super) type Given<'a> = (Option<&'a str>, Value<'a>);
+
+pub(super) struct Supply<'a> {
+    all: &'a [Given<'a>],
+    /// The values from which no unnamed one was taken yet.
+    rest: &'a [Given<'a>],
+}
+
+impl<'a> Supply<'a> {
+    pub(super) fn new(all: &'a [Given<'a>]) -> Self {
+        Self { all, rest: all }
+    }
+
+    /// Each parameter gets the value with its name, or else the next one without a name. `is_only` says that the text has no
+    /// other statement.
+    pub(super) fn take(&mut self, statement: &Statement<'_>, is_only: bool) -> Result<Vec<Owned>> {
+        if self.all.is_empty() {
+            return check_no_parameters(statement.text).map(|()| Vec::new());
+        }
+        if is_only && !statement.controls_transaction() && self.all.iter().all(|(name, _)| name.is_none()) {
+            // The session compares their number with the prepared statement's, which saves a pass over the text.
+            let values = std::mem::take(&mut self.rest).iter().enumerate();
+            return memory::collect(values.map(|(at, (_, value))| Owned::copy(*value, at + 1)), "values");
+        }
+        let values = parameters(statement.text).into_iter().enumerate().map(|(at, name)| {
+            let value = name
+                .as_deref()
+                .and_then(|it| self.named(it))
+                .or_else(|| self.next_unnamed());
+            let missing = || {
+                let name = name.unwrap_or_else(|| format!("?{}", at + 1));
+                Error::invalid(format!("the parameter {name} has no value"))
+            };
+            Owned::copy(value.ok_or_else(missing)?, at + 1)
+        });
+        memory::collect(values, "values")
+    }
+
+    /// Fails if an unnamed value is left. Named ones may be left, because callers pass whole objects.
+    pub(super) fn check_used(mut self) -> Result<()> {
+        match self.next_unnamed() {
+            Some(_) => Err(Error::invalid("more values were given than the text has parameters")),
+            None => Ok(()),
+        }
+    }
+
+    /// The value's name may lack the parameter's first character, such as the colon.
+    fn named(&self, parameter: &str) -> Option<Value<'a>> {
+        let find = |wanted| self.all.iter().find(|(name, _)| *name == Some(wanted));
+        Some(find(parameter).or_else(|| find(parameter.get(1..)?))?.1)
+    }
+
+    fn next_unnamed(&mut self) -> Option<Value<'a>> {
+        let at = self.rest.iter().position(|(name, _)| name.is_none())?;
+        let value = self.rest[at].1;
+        self.rest = &self.rest[at + 1..];
+        Some(value)
+    }
+}

@@ -1,0 +1,250 @@
+//! Exports requests, which let a driver run statements and read their results with one foreign call.
+
+use std::ffi::{c_char, c_int, c_uint, c_void};
+use std::time::Duration;
+
+use crate::db::{Action, Manner, Mode, ResultRows, SharedSession, Wanted};
+use crate::error::{Error, Result};
+use crate::ffi::guard::{check_memory, guard_always_on, guard_on, with};
+use crate::ffi::queue::{complete, submit};
+use crate::ffi::{args, dqlitepy_completion, dqlitepy_handle, object};
+use crate::memory;
+use crate::queue::{Outcome, Work};
+
+/// Action of a request: runs its single entry. Since 0.10.0.
+pub const DQLITEPY_REQUEST_RUN: c_int = 0;
+/// Action of a request: runs its entries as dqlitepy_session_run_whole does. Since 0.10.0.
+pub const DQLITEPY_REQUEST_WHOLE: c_int = 1;
+/// Action of a request: begins an IMMEDIATE transaction that no statement can commit. Since 0.10.0.
+pub const DQLITEPY_REQUEST_BEGIN: c_int = 2;
+/// Action of a request: the same for a DEFERRED transaction. Since 0.10.0.
+pub const DQLITEPY_REQUEST_BEGIN_DEFERRED: c_int = 3;
+/// Action of a request: the same for a read-only transaction. Since 0.10.0.
+pub const DQLITEPY_REQUEST_BEGIN_READ_ONLY: c_int = 4;
+/// Action of a request: commits. After any failure, send DQLITEPY_REQUEST_ROLLBACK. Since 0.10.0.
+pub const DQLITEPY_REQUEST_COMMIT: c_int = 5;
+/// Action of a request: ends any transaction, and also succeeds without one. Since 0.10.0.
+pub const DQLITEPY_REQUEST_ROLLBACK: c_int = 6;
+/// Flag of a request: the answer has only the changes. Since 0.10.0.
+pub const DQLITEPY_REQUEST_NO_ROWS: c_int = 16;
+/// Flag of DQLITEPY_REQUEST_RUN: the answer has only the first rows of a long result. Since 0.10.0.
+pub const DQLITEPY_REQUEST_FIRST_ROWS: c_int = 32;
+/// Flag of a request: an entry may hold several statements. Since 0.10.0.
+pub const DQLITEPY_REQUEST_SCRIPT: c_int = 64;
+/// Flag of a request: statements that leave state in the session are refused with DQLITEPY_MISUSE. Since 0.10.0.
+pub const DQLITEPY_REQUEST_SHARED: c_int = 128;
+
+/// Runs statements with their values, or begins or ends a transaction. docs/reference/requests.md has the formats and the rules.
+///
+/// @param session the session
+/// @param number names the call for dqlitepy_session_cancel, and rises from call to call; 0 if it is never cancelled
+/// @param how one action, such as DQLITEPY_REQUEST_RUN, plus any flags
+/// @param request `size` bytes, which are read only during the call; may be NULL if `size` is 0
+/// @param size the number of bytes
+/// @param result_out receives the result, also after a failure. After a success `message` is the answer, of `tail` bytes, or NULL for
+///   an empty one, and `handle` is 0 unless more rows follow. The caller frees `message` with dqlitepy_free, and closes `handle`
+/// @note Blocks as dqlitepy_session_exec.
+/// @return as dqlitepy_session_exec. For DQLITEPY_REQUEST_WHOLE as dqlitepy_session_run_whole, and `tail` is then the position of the
+///   entry that has failed, from 1, or else 0
+/// @since 0.10.0
+///
+/// # Safety
+/// `request` is NULL or has `size` readable bytes, and `result_out` is NULL or writable.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_session_request(
+    session: dqlitepy_handle,
+    number: u64,
+    how: c_int,
+    request: *const c_void,
+    size: u64,
+    result_out: *mut dqlitepy_completion,
+) -> c_int {
+    let call = || {
+        // SAFETY: the caller's promise.
+        let (how, request) = (manner(how)?, unsafe { args::bytes(request, size, "request") }?);
+        if how.action != Action::Rollback {
+            check_memory()?;
+        }
+        let (session, mut failed) = (object::<SharedSession>(session)?, None);
+        let answer = session
+            .numbered
+            .cover(number, || session.request(how, request, &mut failed));
+        match (answer, failed) {
+            (Err(error), Some(at)) => Ok(Outcome::FailedAt(at, error)),
+            (answer, _) => answer.map(Outcome::Answer),
+        }
+    };
+    // SAFETY: the caller's promise.
+    let out = unsafe { args::out(result_out, "result_out") };
+    guard_always_on(session, with(out, |out| complete(out, number, call())))
+}
+
+/// Returns the next rows after an answer whose `handle` was not 0, in the same format.
+///
+/// @param rows that handle, which the caller still closes with dqlitepy_rows_close
+/// @param number as for dqlitepy_session_request
+/// @param result_out as for dqlitepy_session_request. Its `handle` is `rows` if still more follow, and otherwise 0
+/// @note Blocks as dqlitepy_rows_step, but not if dqlitepy_queue_rows_more has completed since the last answer.
+/// @return DQLITEPY_OK, or an error of dqlitepy_rows_step
+/// @since 0.10.0
+///
+/// # Safety
+/// `result_out` is NULL or writable.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_rows_answer(
+    rows: dqlitepy_handle,
+    number: u64,
+    result_out: *mut dqlitepy_completion,
+) -> c_int {
+    let call = |out: &mut dqlitepy_completion| {
+        let packed = object::<ResultRows>(rows).and_then(|it| it.session().numbered.cover(number, || it.pack()));
+        let has_more = matches!(packed, Ok((_, true)));
+        complete(out, number, packed.map(|(bytes, _)| Outcome::Answer(bytes.into())))?;
+        out.handle = if has_more { rows } else { 0 };
+        Ok(())
+    };
+    // SAFETY: the caller's promise.
+    guard_always_on(rows, with(unsafe { args::out(result_out, "result_out") }, call))
+}
+
+/// Cancels the session's calls whose numbers are at most `number`, also those that have not begun.
+///
+/// A running call ends as after dqlitepy_session_interrupt, and a later one returns DQLITEPY_INTERRUPTED without running. Calls with a
+/// higher number or with 0 are not affected, so a cancellation may also come too late.
+///
+/// @param session the session
+/// @param number a number for dqlitepy_session_request or dqlitepy_rows_answer
+/// @note Does not block.
+/// @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
+/// @since 0.10.0
+#[unsafe(no_mangle)]
+pub extern "C" fn dqlitepy_session_cancel(session: dqlitepy_handle, number: u64) -> c_int {
+    guard_always_on(session, || {
+        let session = object::<SharedSession>(session)?;
+        session.numbered.cancel(number, session.wake());
+        Ok(())
+    })
+}
+
+/// Tells a driver whether to repeat a transaction, by the rules of dqlitepy_session_run_transaction.
+///
+/// Call it after DQLITEPY_TRANSACTION_LOST and the DQLITEPY_REQUEST_ROLLBACK that follows, unless the user has cancelled a call.
+///
+/// @param session the session
+/// @param attempts how often the transaction has run
+/// @param elapsed_ms the milliseconds since its first attempt began
+/// @param repeat_out receives 1 or 0
+/// @note Does not block.
+/// @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
+/// @since 0.10.0
+///
+/// # Safety
+/// `repeat_out` is NULL or writable.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_session_may_repeat(
+    session: dqlitepy_handle,
+    attempts: c_uint,
+    elapsed_ms: u64,
+    repeat_out: *mut c_int,
+) -> c_int {
+    guard_always_on(
+        session,
+        // SAFETY: the caller's promise.
+        with(unsafe { args::out(repeat_out, "repeat_out") }, |out| {
+            let elapsed = Duration::from_millis(elapsed_ms);
+            *out = object::<SharedSession>(session)?.may_repeat(attempts, elapsed).into();
+            Ok(())
+        }),
+    )
+}
+
+/// Queues an asynchronous dqlitepy_session_request, whose `result_out` is the queue's result. Cancel it with dqlitepy_queue_cancel.
+///
+/// @param queue the queue
+/// @param token is returned with the result
+/// @param session the session
+/// @param how as for dqlitepy_session_request
+/// @param request as for dqlitepy_session_request
+/// @param size the number of bytes
+/// @note Does not block.
+/// @return as described for dqlitepy_queue_open
+/// @since 0.10.0
+///
+/// # Safety
+/// `request` is NULL or has `size` readable bytes.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_queue_session_request(
+    queue: dqlitepy_handle,
+    token: u64,
+    session: dqlitepy_handle,
+    how: c_int,
+    request: *const c_void,
+    size: u64,
+) -> c_int {
+    guard_on([queue, session], || {
+        // SAFETY: the caller's promise.
+        let (how, request) = (manner(how)?, unsafe { args::bytes(request, size, "request") }?);
+        submit(queue, token, || {
+            Ok(Work::Request(
+                object(session)?,
+                how,
+                memory::copy(request, "a request")?,
+            ))
+        })
+    })
+}
+
+/// Queues an asynchronous dqlitepy_open. The result's `handle` is the new session.
+///
+/// A cancellation takes effect when the node has started, and leaves it running. Relative paths depend on the working directory at the
+/// time when the request runs.
+///
+/// @param queue the queue
+/// @param token is returned with the result
+/// @param uri as for dqlitepy_open
+/// @note Does not block.
+/// @return as described for dqlitepy_queue_open
+/// @since 0.10.0
+///
+/// # Safety
+/// `uri` is NULL or a NUL-terminated string.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_queue_session_open_uri(
+    queue: dqlitepy_handle,
+    token: u64,
+    uri: *const c_char,
+) -> c_int {
+    guard_on(queue, || {
+        // SAFETY: the caller's promise.
+        let uri = unsafe { args::text(uri, "uri") }?;
+        submit(queue, token, || Ok(Work::OpenUri(memory::copy_text(uri, "a URI")?)))
+    })
+}
+
+fn manner(how: c_int) -> Result<Manner> {
+    let wrong = || Error::invalid(format!("{how} is not an action of a request with flags that suit it"));
+    let rows = how & (DQLITEPY_REQUEST_NO_ROWS | DQLITEPY_REQUEST_FIRST_ROWS);
+    let (script, shared) = (how & DQLITEPY_REQUEST_SCRIPT, how & DQLITEPY_REQUEST_SHARED);
+    let action = match (how & !(rows | script | shared), how) {
+        (DQLITEPY_REQUEST_RUN, _) => Action::Run,
+        (DQLITEPY_REQUEST_WHOLE, _) => Action::Whole,
+        (_, DQLITEPY_REQUEST_BEGIN) => Action::Begin(Mode::Immediate),
+        (_, DQLITEPY_REQUEST_BEGIN_DEFERRED) => Action::Begin(Mode::Deferred),
+        (_, DQLITEPY_REQUEST_BEGIN_READ_ONLY) => Action::Begin(Mode::ReadOnly),
+        (_, DQLITEPY_REQUEST_COMMIT) => Action::Commit,
+        (_, DQLITEPY_REQUEST_ROLLBACK) => Action::Rollback,
+        _ => return Err(wrong()),
+    };
+    let rows = match rows {
+        0 => Wanted::All,
+        DQLITEPY_REQUEST_NO_ROWS => Wanted::None,
+        DQLITEPY_REQUEST_FIRST_ROWS if action == Action::Run => Wanted::First,
+        _ => return Err(wrong()),
+    };
+    Ok(Manner {
+        action,
+        rows,
+        is_script: script != 0,
+        is_shared: shared != 0,
+    })
+}
