@@ -112,9 +112,9 @@ pub(crate) static ALL: &[Setting] = &[
     // a certificate. Default: none; a node with a certificate refuses them
     switch("tls_plain", |it, on| it.accepts_plain = Some(on))
         .value(|it| text((it.tls.is_some() || !it.is_complete) && it.accepts_plain == Some(true))).fixed(4, "tls_plain"),
-    // the [storage mode](../operating/storage.md): `memory` or `file`.
-    // Default: that of `dir`; a new one gets `memory`, or `file` in `open`
-    parsed("storage", |it, to| StorageMode::parse(to.text, to.key).map(|mode| it.options.storage = Some(mode)))
+    // the [storage mode](../operating/storage.md): `memory` or `file`. With `auto`, `dir` keeps its mode, and a new one gets `file`.
+    // Default: `auto`; but `serve` and a `Node` give a new directory `memory`
+    parsed("storage", set_storage)
         .value(|it| it.options.storage.map(storage_text)).reloadable(STORAGE, "storage"), // Reload: only to `file`
     // whether the [log is packed](../operating/storage.md#the-packed-log); `yes` selects file mode.
     // Default: that of `dir`; a new one in file mode gets `yes`
@@ -289,6 +289,13 @@ impl Config {
         }
         Ok(())
     }
+}
+
+fn set_storage(config: &mut Config, to: Value) -> Result<()> {
+    let mode = (to.text != "auto").then(|| StorageMode::parse(to.text, to.key));
+    config.options.storage = mode.transpose()?;
+    config.options.prefers_files = config.options.storage.is_none();
+    Ok(())
 }
 
 pub(crate) fn find(key: &str) -> Option<&'static Setting> {

@@ -117,7 +117,7 @@ impl Settings {
     /// `path` is absolute. `is_bare` tells whether the caller has written it without a folder.
     pub(crate) fn of_uri(path: &Path, is_bare: bool, pairs: &[(String, String)], opener: &dyn Opener) -> Result<Self> {
         let mut ours = pairs.to_vec();
-        ours.retain(|(key, _)| !SQLITE_KEYS.contains(&key.as_str()) && !key.starts_with('_'));
+        ours.retain(|(key, _)| !is_for_others(key));
         let mut settings = Self::new(path, &ours).map_err(|error| error.at("the URI"))?;
         if let Some(dir) = settings.cluster.dir()
             && let Some(doubt) = doubt_about_dir(dir, pairs).filter(|_| !has_node(dir))
@@ -260,6 +260,11 @@ impl Settings {
     }
 }
 
+/// Returns true for the URI parameters of SQLite and of drivers.
+pub(super) fn is_for_others(key: &str) -> bool {
+    SQLITE_KEYS.contains(&key) || key.starts_with('_')
+}
+
 /// Adds the settings of a URI to those of its marker. Unknown parameters are left to SQLite and the driver, as for any file.
 fn merge(path: &Path, marker: &[(String, String)], uri: &[(String, String)]) -> Result<Vec<(String, String)>> {
     refuse_keys_of_open(uri)?;
@@ -359,6 +364,7 @@ fn node(get: Get, beside: &dyn Fn(&str) -> PathBuf, members: &[Address]) -> Resu
         members.to_vec(),
     )?);
     config.options.access = Access::Rule;
+    config.set("storage", "auto")?;
     for (setting, text) in given {
         match setting.parser {
             Parser::Argument(_) => {}

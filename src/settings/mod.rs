@@ -6,6 +6,7 @@ mod lookup;
 mod opener;
 mod path;
 mod role;
+mod strict;
 
 pub(crate) use keys::{Cluster, Settings, doubt_about_dir, needs_node};
 pub(crate) use lookup::{look_up, warning_about, was_marker};

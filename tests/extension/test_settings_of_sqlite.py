@@ -74,7 +74,7 @@ def test_exclusive_locking_of_the_whole_connection_is_refused(path, db, tmp_path
 
 @pytest.mark.parametrize("first", ["commit", "rollback", "failed commit"])
 def test_commits_are_stored_or_fail_if_exclusive_locking_begins_in_a_transaction(tmp_path, address, first):
-    path, acknowledged = marker(tmp_path / "app.db", address=address, dir="data", memory_limit_mb=64), []
+    path, acknowledged = marker(tmp_path / "app.db", address=address, dir="data", memory_limit_mb=64, storage="memory"), []
     both = attach(path, tmp_path / "plain.db")
     both.executescript("CREATE TABLE shared.t(a); BEGIN; INSERT INTO t VALUES (NULL); PRAGMA locking_mode = EXCLUSIVE")
     if first == "failed commit":

@@ -138,7 +138,7 @@ def test_the_extension_takes_a_limit_and_reports_a_full_database(tmp_path, addre
         db.execute("INSERT INTO t VALUES (randomblob(500000))")
         print(db.execute("SELECT count(*) FROM t").fetchone()[0])
     """
-    uri = f"file:{tmp_path}/a.db?vfs=dqlitepy&address={address}&dir={tmp_path}/node&memory_limit_mb=16"
+    uri = f"file:{tmp_path}/a.db?vfs=dqlitepy&address={address}&dir={tmp_path}/node&memory_limit_mb=16&storage=memory"
     assert run_python(textwrap.dedent(code), uri) == (0, "database or disk is full\n11\n", "")
 
 

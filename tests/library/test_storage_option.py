@@ -8,7 +8,7 @@ from contextlib import closing
 import libdqlitepy
 import pytest
 from libdqlitepy._library import lib
-from support import program, start_node, wait_until
+from support import program, run_python, start_node, wait_until
 from support.harness import Cluster
 from support.metrics import metric_value, metric_values
 from support.program import Server
@@ -164,3 +164,33 @@ def test_the_metrics_name_the_mode(tmp_path, address, mode):
         assert modes == [mode == "memory", mode == "file"]
         counts = ["checksum_mismatches_total", "damaged_pages_total", "repaired_pages_total", "unrepaired_pages"]
         assert [metric_value(found, name, address=address) for name in counts] == [0, 0, 0, 0]
+
+
+@pytest.mark.parametrize("way", ["extension", "module", "marker", "convert", "run"])
+@pytest.mark.parametrize("case", ["new", "variable", "existing"])
+def test_a_new_directory_gets_file_mode_as_in_open(tmp_path, address, monkeypatch, way, case):
+    directory, path = tmp_path / ".dqlitepy", tmp_path / "a.db"
+    monkeypatch.delenv("DQLITEPY_STORAGE", raising=False)
+    monkeypatch.delenv("DQLITEPY_PACKED_LOG", raising=False)
+    if case == "existing":
+        start_node(address, directory).close()
+    elif case == "variable":
+        monkeypatch.setenv("DQLITEPY_STORAGE", "memory")
+    if way == "convert":
+        with closing(sqlite3.connect(path)) as plain:
+            plain.execute("CREATE TABLE old(a)")
+    if way in ("marker", "convert"):
+        done = program.run(way, path, "--dir", directory, "--address", address)
+        assert done.returncode == 0, done.stderr
+    if way == "run":
+        done = program.run("run", "--databases", tmp_path, "--address", address, "--", "true")
+        assert done.returncode == 0, done.stderr
+    elif way != "convert":
+        uri = f"file:{path}" + ("" if way == "marker" else f"?dir={directory}&address={address}")
+        connect = "ours.connect" if way == "module" else "sqlite3.connect"
+        code, _, said = run_python(
+            f"import sqlite3; from libdqlitepy import sqlite3 as ours; {connect}({uri!r}, uri=True).execute('CREATE TABLE t(a)')"
+        )
+        assert code == 0, said
+    assert mode_of(directory) == ("file" if case == "new" else "memory")
+    assert ("packed log" in program.run("doctor", directory).stdout) == (case == "new")

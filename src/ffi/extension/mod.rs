@@ -171,6 +171,9 @@ fn settings_of(opening: &Opening, path: &Path) -> Option<Result<Settings>> {
     };
     let value = |wanted: &str| pairs.iter().find(|(key, _)| key == wanted).map(|it| it.1.as_bytes());
     let is_bare = HAS_BARE_NAME.take();
+    if value("_dqlitepy_module").is_some() {
+        return Some(Settings::of_module(path, is_bare, &pairs, opening));
+    }
     let of_uri = || Settings::of_uri(path, is_bare, &pairs, opening);
     // A URI that forgets the VFS must not silently open a local file.
     if value("address").or(value("cluster")).is_some() {

@@ -14,7 +14,7 @@ use dqlitepy_connect::{CERTIFICATE, KEY, authority, following_identity, tls_file
 use dqlitepy_files::Selection;
 use dqlitepy_folder::protocol::DEFAULT_DIRECTORY;
 use dqlitepy_folder::{Options, Rule, Served, Waiting, fence, utf8};
-use dqlitepy_serve::{Server, StorageMode, forward_log};
+use dqlitepy_serve::{Server, forward_log};
 
 use super::activity::Activity;
 use super::companion::Companion;
@@ -49,14 +49,9 @@ pub(super) fn run(mut options: Run) -> std::result::Result<i32, Exit> {
     };
     keep_on_loopback(&mut options, &rule.directory);
     check_bind(&options, &rule.directory)?;
-    let has = |name| rule.directory.join(name).exists();
-    let has_address = has("info.yaml");
+    let has_address = rule.directory.join("info.yaml").exists();
     if options.private && options.node.require_tls == Some(false) {
         return Err(Failure::new("--private contradicts --require-tls no. What to do: leave out one of them").into());
-    }
-    // A program that had a file expects no memory limit. A directory of dqlite's C library has only raft's files.
-    if !has_address && !has("metadata1") {
-        options.node.storage.get_or_insert(StorageMode::File);
     }
     if options.node.address.is_none() && options.node.cluster.is_empty() && !has_address {
         options.node.address = Some(match &options.node.bind {
@@ -75,6 +70,10 @@ pub(super) fn run(mut options: Run) -> std::result::Result<i32, Exit> {
     }
     let directory = utf8(&rule.directory)?.to_owned();
     let mut server = Server::new(&directory, &options.node)?;
+    // A program that had a file expects no memory limit.
+    if options.node.storage.is_none() {
+        server.node.set_option("storage", "auto").map_err(Failure::from)?;
+    }
     settings::publish(&server, &options, &rule.shown)?;
     server
         .service

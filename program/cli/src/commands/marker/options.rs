@@ -43,7 +43,7 @@ pub(crate) struct MarkerOptions {
     /// Memory limit of the node in MiB [default: that of the cgroup]
     #[arg(long, value_name = "MIB", requires = "address")]
     memory_limit_mb: Option<u64>,
-    /// Where the node keeps its databases [default: as the directory does; memory for a new one]
+    /// Where the node keeps its databases [default: as the directory does; file for a new one]
     #[arg(long, value_name = "MODE", requires = "address", value_parser = ["memory", "file"])]
     storage: Option<String>,
     /// End sessions whose transaction is idle for this time [default: never]
@@ -157,6 +157,7 @@ impl MarkerOptions {
         let node = Node::new(dqlitepy::generate_node_id(address)?, address, &dir, &[cluster])?;
         node.set_shared(false)?;
         node.set_option("require_tls", "maintenance")?;
+        node.set_option("storage", "auto")?;
         for (key, value) in self.node_settings() {
             let pool = marker.file(key).filter(|_| key.ends_with("_ca"));
             node.set_option(key, &pool.unwrap_or(value))?;
