@@ -1,10 +1,11 @@
-"""Runs CPython's own tests of the sqlite3 module on replicated databases. As a program, this file is the runner."""
+"""Runs CPython's own tests of sqlite3 on replicated databases, with that module and ours. As a program, this is the runner."""
 
 import importlib.util
 import inspect
 import itertools
 import os
 import sqlite3
+import sqlite3.dump  # iterdump imports this name, which our module lacks
 import subprocess
 import sys
 import unittest
@@ -13,6 +14,7 @@ from urllib.parse import unquote_to_bytes, urlsplit
 
 import pytest
 import support
+from libdqlitepy import sqlite3 as ours
 
 from extension.hosts import marker
 
@@ -24,13 +26,31 @@ EXCLUDED = {
         "It expects a reader to block a commit. As in WAL mode, readers of a replicated database block nobody."
     ),
 }
+PLACE_OF_WARNING = "It expects a DeprecationWarning to name the caller's file, and the warning names our wrapper's."
+NO_WARNING = "It expects a DeprecationWarning for positional arguments, which our connect passes on by name."
+EXCLUDED_FOR_OURS = {
+    "test_dbapi.ConnectionTests.test_connection_bad_reinit": (
+        "It expects another text in the ProgrammingError of a connection whose second __init__ has failed."
+    ),
+    "test_dbapi.OpenTests.test_factory_database_arg": "It expects a factory to get the path, and not a URI.",
+    "test_factory.TextFactoryTests.test_optimized_unicode": PLACE_OF_WARNING,
+    # These are of Python 3.12 and later.
+    "test_dbapi.CursorTests.test_execute_named_param_and_sequence": PLACE_OF_WARNING,
+    "test_dbapi.ModuleTests.test_deprecated_version": PLACE_OF_WARNING,
+    "test_types.DateTimeTests.test_sqlite_date": PLACE_OF_WARNING,
+    "test_types.DateTimeTests.test_sqlite_timestamp": PLACE_OF_WARNING,
+    "test_dbapi.ConnectionTests.test_connect_positional_arguments": NO_WARNING,
+    "test_factory.ConnectionFactoryTests.test_connection_factory_as_positional_arg": NO_WARNING,
+    "unittest.loader._FailedTest.test.test_sqlite3.test_cli": "Our module has no shell, because the program dqlitepy is one.",
+}
 SUITE = "test.test_sqlite3"
 
 
-def test_cpythons_suite_passes(tmp_path):
+@pytest.mark.parametrize("module", ["standard", "ours"])
+def test_cpythons_suite_passes(tmp_path, module):
     if not (importlib.util.find_spec("test") and importlib.util.find_spec(SUITE)):
         pytest.skip("this Python lacks its test package; Debian has it in libpython3-testsuite")
-    command = [sys.executable, __file__, support.free_address()]
+    command = [sys.executable, __file__, support.free_address(), module]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=900)
     print(done.stdout)
     assert done.returncode == 0, done.stderr[-20_000:]
@@ -39,9 +59,9 @@ def test_cpythons_suite_passes(tmp_path):
 class Replicator:
     """Stands in for sqlite3.connect. Each :memory: database and each new file becomes a marker of a new database."""
 
-    def __init__(self, address):
+    def __init__(self, address, connect):
         self.folder, self.address = Path.cwd(), address
-        self.connect, self.numbers, self.count = sqlite3.connect, itertools.count(), 0
+        self.connect, self.numbers, self.count = connect, itertools.count(), 0
 
     def __call__(self, database, *arguments, **options):
         if inspect.isfunction(options.get("factory")):
@@ -67,10 +87,12 @@ def cases(suite):
         yield from cases(test) if isinstance(test, unittest.TestSuite) else [test]
 
 
-def main(address):
-    sqlite3.connect = sqlite3.dbapi2.connect = replicator = Replicator(address)
+def main(address, name):
+    module, excluded = (ours, EXCLUDED | EXCLUDED_FOR_OURS) if name == "ours" else (sqlite3, EXCLUDED)
+    module.connect = module.dbapi2.connect = replicator = Replicator(address, module.connect)
+    sys.modules["sqlite3"] = module
     found = cases(unittest.defaultTestLoader.loadTestsFromName(SUITE))
-    chosen = [test for test in found if test.id().removeprefix(f"{SUITE}.") not in EXCLUDED]
+    chosen = [test for test in found if test.id().removeprefix(f"{SUITE}.") not in excluded]
     result = unittest.TextTestRunner().run(unittest.TestSuite(chosen))
     print(f"{result.testsRun} tests, {len(result.skipped)} skipped by CPython, {replicator.count} replicated connections")
     assert result.wasSuccessful()
@@ -78,4 +100,4 @@ def main(address):
 
 
 if __name__ == "__main__":
-    main(sys.argv[1])
+    main(*sys.argv[1:])

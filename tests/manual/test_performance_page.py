@@ -13,12 +13,11 @@ from support import ROOT, run_python
 page = runpy.run_path(str(ROOT / "benches/page.py"))
 TEXT = page["PAGE"].read_text()
 COMMANDS = re.findall(r"^    (\S.*?)(?: +#.*)?$", TEXT, re.MULTILINE)
-# Ends a script once it has accepted its arguments. Only `make bench-python` installs aiosqlite.
+# Ends a script once it has accepted its arguments.
 PARSE = """
-import argparse, os, runpy, sys, types
+import argparse, os, runpy, sys
 parse = argparse.ArgumentParser.parse_args
 argparse.ArgumentParser.parse_args = lambda parser: (parse(parser), print("accepted"), sys.exit())
-sys.modules["aiosqlite"] = types.ModuleType("aiosqlite")
 del sys.argv[0]
 sys.path[0] = os.path.dirname(sys.argv[0])
 runpy.run_path(sys.argv[0], run_name="__main__")

@@ -5,6 +5,7 @@
     connection = libdqlitepy.open("app.db", dir="/var/lib/app", address="127.0.0.1:9001")
 
 libdqlitepy.aio is the same for asyncio, libdqlitepy.sqlalchemy the dialect for SQLAlchemy.
+libdqlitepy.sqlite3 is the standard module sqlite3 on the same databases.
 """
 
 from libdqlitepy._binding.extension import register_vfs

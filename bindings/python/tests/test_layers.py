@@ -17,7 +17,7 @@ LAYERS = [
     ["_leases"],
     ["dbapi", "aio"],
     ["_dialect"],
-    ["sqlalchemy", "__init__", "django", "_pyinstaller"],
+    ["sqlalchemy", "__init__", "django", "sqlite3", "_pyinstaller"],
 ]
 HEIGHTS = {part: height for height, parts in enumerate(LAYERS) for part in parts}
 FILES = {file.relative_to(PACKAGE).with_suffix("").parts: file for file in PACKAGE.rglob("*.py")}

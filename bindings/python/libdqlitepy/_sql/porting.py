@@ -1,4 +1,4 @@
-"""Warns where a program that was written for sqlite3 would lose data without an error (docs/using/python.md)."""
+"""Warns where a program that was written for sqlite3 would lose data without an error (docs/reference/sqlite3.md)."""
 
 from __future__ import annotations
 

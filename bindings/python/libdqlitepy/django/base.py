@@ -8,7 +8,6 @@ from __future__ import annotations
 import os
 import sqlite3
 from collections.abc import Mapping
-from contextlib import suppress
 from functools import cached_property
 from types import TracebackType
 from typing import Any
@@ -22,14 +21,13 @@ from django.db.transaction import TransactionManagementError
 from django.db.utils import DatabaseErrorWrapper
 
 from libdqlitepy import register_vfs
+from libdqlitepy._binding.causes import add_cause, cause_of, require_replicated
 from libdqlitepy.django.client import DatabaseClient
 from libdqlitepy.django.creation import DatabaseCreation
 from libdqlitepy.django.grants import OUTSIDE_THE_BLOCK, Grant, grants_of, ties
 from libdqlitepy.django.leases import LeaseLostError
 from libdqlitepy.django.options import extension_options
 
-# SQLite's texts for the codes that the extension returns.
-_VAGUE_ERRORS = ("disk I/O error", "unable to open database file", "database or disk is full")
 _TRANSACTION_MODES = ("DEFERRED", "EXCLUSIVE", "IMMEDIATE")
 # Django before 5.1 lacks the options transaction_mode and init_command, so this backend implements them there.
 _HAS_NEW_OPTIONS = django.VERSION >= (5, 1)
@@ -42,46 +40,28 @@ class ReplicatedConnection(sqlite3.Connection):
 
     def __init__(self, database: str, *arguments: Any, **options: Any) -> None:
         super().__init__(database, *arguments, **options)
-        name = self.execute("PRAGMA dqlitepy_database").fetchone()
-        if name and name[0]:
-            return
-        cause = _cause(self)
-        self.close()
-        if cause:
-            raise sqlite3.OperationalError(f"unable to open database file: {cause}")
-        raise ImproperlyConfigured(f"{database} is a local file and no marker: replicate it with `dqlitepy convert`")
+        advice = f"{database} is a local file and no marker: replicate it with `dqlitepy convert`"
+        require_replicated(self, ImproperlyConfigured(advice))
 
     def execute(self, sql: str, parameters: Any = (), /) -> sqlite3.Cursor:
         """Django runs its first statements here, before its wrapper of errors knows the connection."""
         try:
             return super().execute(sql, parameters)
         except sqlite3.OperationalError as error:
-            _add_cause(error, self)
+            add_cause(error, self)
             raise
-
-
-def _add_cause(error: sqlite3.OperationalError, connection: sqlite3.Connection) -> None:
-    if str(error) in _VAGUE_ERRORS and (cause := _cause(connection)):
-        error.args = (f"{error}: {cause}",)
-
-
-def _cause(connection: sqlite3.Connection) -> str:
-    with suppress(sqlite3.Error):
-        for (text,) in connection.cursor().execute("PRAGMA dqlitepy_error").fetchall():
-            return str(text)
-    return ""
 
 
 class _ErrorsWithCause(DatabaseErrorWrapper):
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         connection = self.wrapper.connection
         is_refusal = self.wrapper.fenced_by and isinstance(error, sqlite3.OperationalError) and "readonly" in str(error)
-        if is_refusal and connection and "lost its lease" in (cause := _cause(connection)):
+        if is_refusal and connection and "lost its lease" in (cause := cause_of(connection)):
             if any(grant.has_ended for grant in self.wrapper.fenced_by):
                 cause += f". If this work has nothing to do with the lease, {OUTSIDE_THE_BLOCK}"
             raise LeaseLostError(cause) from error
         if isinstance(error, sqlite3.OperationalError) and connection:
-            _add_cause(error, connection)
+            add_cause(error, connection)
         super().__exit__(kind, error, trace)
 
 

@@ -1,0 +1,41 @@
+"""Asks the extension for the causes of errors, because SQLite lets it return only a code."""
+
+from __future__ import annotations
+
+import sqlite3
+from contextlib import suppress
+
+# SQLite's texts for the codes that the extension returns.
+_VAGUE_ERRORS = ("disk I/O error", "unable to open database file", "database or disk is full")
+
+
+def ask(connection: sqlite3.Connection, pragma: str) -> str:
+    """Returns the extension's answer to a PRAGMA, or "" if the database is not replicated."""
+    # A cursor that is made in this way has no row factory. The text factory still applies.
+    for (text,) in sqlite3.Cursor(connection).execute(f"PRAGMA {pragma}").fetchall():
+        return text.decode() if isinstance(text, bytes | bytearray) else str(text)
+    return ""
+
+
+def cause_of(connection: sqlite3.Connection) -> str:
+    with suppress(sqlite3.Error):
+        return ask(connection, "dqlitepy_error")
+    return ""
+
+
+def add_cause(error: sqlite3.OperationalError, connection: sqlite3.Connection) -> None:
+    if str(error) in _VAGUE_ERRORS and (cause := cause_of(connection)):
+        error.args = (f"{error}: {cause}",)
+
+
+def require_replicated(connection: sqlite3.Connection, otherwise: Exception) -> None:
+    """Closes a new connection and raises, if the extension has refused its settings. A local database raises `otherwise`."""
+    if ask(connection, "dqlitepy_database"):
+        return
+    cause = cause_of(connection)
+    connection.close()
+    if not cause:
+        raise otherwise
+    error = sqlite3.OperationalError(f"unable to open database file: {cause}")
+    vars(error).update(sqlite_errorcode=14, sqlite_errorname="SQLITE_CANTOPEN")
+    raise error

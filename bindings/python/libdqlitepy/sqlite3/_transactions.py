@@ -1,0 +1,148 @@
+"""Adds transaction() and run_transaction() to a connection of the standard module."""
+
+from __future__ import annotations
+
+import sqlite3
+import threading
+from collections.abc import Callable, Generator
+from contextlib import suppress
+from typing import TYPE_CHECKING, TypeVar
+
+from libdqlitepy._binding.causes import ask
+from libdqlitepy._driver.functions import TransactionManager, finished
+from libdqlitepy._turns.repeat import Repeats
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
+
+T = TypeVar("T")
+
+
+class Transactions(sqlite3.Connection):
+    """Each block has a savepoint, even the outermost one. If that is gone, the transaction has ended inside the block."""
+
+    _depth = 0
+    """The number of open blocks."""
+    _thread = 0
+    """The thread that has begun the outermost one."""
+    _settled_changes = 0
+    """The value of total_changes at the last commit() or rollback()."""
+    _interrupts = 0
+
+    def transaction(self) -> TransactionManager[Self]:
+        """For a with statement: takes the write lock, and commits at the end, or rolls back after an exception.
+
+        A nested block is a savepoint. Commit or roll back earlier changes first, and do neither inside the block.
+        """
+        return TransactionManager(self._block, (), {})
+
+    def run_transaction(self, function: Callable[[Self], T], *, timeout: float = 30) -> T:
+        """Runs function(connection) in transaction(), and returns its result.
+
+        If the transaction is lost with its leader, the function runs again, for `timeout` seconds and ten times at most. So it
+        must have no other effects that may not happen twice. Any other exception rolls back and is raised. Nothing is repeated
+        after an unknown outcome or interrupt(), inside another block, or while a database is attached.
+        """
+        repeats, interrupts = Repeats(timeout), self._interrupts
+        while True:
+            commits, losses = self._outcomes()
+            try:
+                with self.transaction():
+                    return finished(function(self))
+            except sqlite3.OperationalError:
+                may_repeat = not self._depth and self._interrupts == interrupts and self._was_only_lost(commits, losses)
+                if not (may_repeat and repeats.allows_another()):
+                    raise
+
+    def interrupt(self) -> None:
+        self._interrupts += 1
+        super().interrupt()
+
+    def _outcomes(self) -> tuple[int, int]:
+        """Returns the numbers of possible commits and of lost transactions so far."""
+        commits, losses = (ask(self, "dqlitepy_outcomes") or "0 0").split()
+        return int(commits), int(losses)
+
+    def _was_only_lost(self, earlier_commits: int, earlier_losses: int) -> bool:
+        with suppress(sqlite3.Error):
+            commits, losses = self._outcomes()
+            # The numbers say nothing about attached databases, which follow main (0) and temp (1).
+            is_alone = all(row[0] < 2 for row in sqlite3.Cursor(self).execute("PRAGMA database_list").fetchall())
+            return is_alone and commits == earlier_commits and losses > earlier_losses
+        return False
+
+    def _block(self) -> Generator[Self, None, None]:
+        if self._depth:
+            if self._thread != threading.get_ident():
+                raise sqlite3.ProgrammingError("another thread is inside transaction(): give each thread its own connection")
+            if not self.in_transaction:
+                raise _ended()
+            yield from self._savepoint()
+            return
+        # With autocommit=False, a transaction is always open.
+        reopens = getattr(self, "autocommit", None) is False
+        if self.in_transaction:
+            if not reopens or self.total_changes != self._settled_changes:
+                raise sqlite3.ProgrammingError("a transaction is open: call commit() or rollback() before transaction()")
+            self.execute("COMMIT")
+        is_ours = True
+        try:
+            try:
+                self.execute("BEGIN IMMEDIATE")
+            except sqlite3.Error:  # perhaps because another thread has just begun one
+                is_ours = False
+                raise
+            self._thread = threading.get_ident()
+            yield from self._savepoint()
+            self.execute("COMMIT")
+        except BaseException:
+            # The first error says more, and a closed connection has rolled back.
+            with suppress(sqlite3.ProgrammingError):
+                if is_ours and self.in_transaction:
+                    self.execute("ROLLBACK")
+            raise
+        finally:
+            if reopens:
+                with suppress(sqlite3.ProgrammingError):
+                    self._settled_changes = self.total_changes
+                    if not self.in_transaction:
+                        self.execute("BEGIN")
+
+    def _savepoint(self) -> Generator[Self, None, None]:
+        depth = self._depth
+        name = f"dqlitepy_block_{depth}"
+        self.execute(f"SAVEPOINT {name}")
+        try:
+            self._depth = depth + 1
+            yield self
+            try:
+                self.execute(f"RELEASE {name}")
+            except sqlite3.OperationalError as error:
+                if str(error).startswith("no such savepoint"):
+                    raise _ended() from None
+                raise
+        except BaseException:
+            if depth:
+                self._undo(name)
+            raise
+        finally:
+            self._depth = depth
+
+    def _undo(self, savepoint: str) -> None:
+        try:
+            self.execute(f"ROLLBACK TO {savepoint}")
+            self.execute(f"RELEASE {savepoint}")
+        except sqlite3.OperationalError:
+            # The outer block must not commit the changes of this one.
+            if self.in_transaction:
+                self.execute("ROLLBACK")
+
+    def _refuse_in_block(self, call: str) -> None:
+        if self._depth:
+            raise sqlite3.ProgrammingError(
+                f"{call} would commit a part of transaction(): leave it out, or move it after the block"
+            )
+
+
+def _ended() -> sqlite3.OperationalError:
+    return sqlite3.OperationalError("an error, a rollback or a COMMIT has ended the transaction inside transaction()")

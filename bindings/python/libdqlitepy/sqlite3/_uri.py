@@ -1,0 +1,43 @@
+"""Turns the arguments of connect() into a URI of the extension, which checks the keys and chooses the defaults."""
+
+from __future__ import annotations
+
+import os
+import sqlite3
+from collections.abc import Mapping
+from typing import TypeAlias
+from urllib.parse import parse_qsl, quote
+
+from libdqlitepy import errors
+from libdqlitepy._driver.target import _quoted
+
+Name: TypeAlias = "str | bytes | os.PathLike[str] | os.PathLike[bytes]"
+
+IN_MEMORY = ":memory:"
+# With these parameters the extension applies the rules of open(), and never passes the path on to SQLite's own VFS.
+_ENDING = "vfs=dqlitepy&_dqlitepy_module=1"
+
+
+def uri_of(database: Name, keys: Mapping[str, object]) -> str:
+    """Returns a result of its own unchanged, and also ":memory:"."""
+    name = os.fsdecode(database)
+    try:
+        pairs = [f"{quote(key)}={_quoted(key, value)}" for key, value in keys.items() if value is not None]
+    except errors.Error as error:
+        raise sqlite3.ProgrammingError(str(error)) from None
+    if name == IN_MEMORY:
+        if pairs:
+            raise sqlite3.ProgrammingError(":memory: is not replicated: leave out the keys, or name a database")
+        return name
+    if "\0" in name:
+        raise ValueError("embedded null byte")
+    if not name.startswith("file:"):
+        name = ("file://" if name.startswith("/") else "file:") + quote(os.fsencode(name))
+    # SQLite would drop the rest, with the keys in it.
+    if "#" in name:
+        raise sqlite3.ProgrammingError("the URI contains #: write it as %23")
+    path, _, query = name.partition("?")
+    query = "&".join(filter(None, [query.removesuffix(_ENDING).rstrip("&"), *pairs, _ENDING]))
+    if any(key == "vfs" and value != "dqlitepy" for key, value in parse_qsl(query)):
+        raise sqlite3.ProgrammingError("a replicated database cannot have another vfs: leave it out")
+    return f"{path}?{query}"
