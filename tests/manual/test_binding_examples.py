@@ -4,7 +4,6 @@ import functools
 import json
 import os
 import re
-import shutil
 import signal
 import socket
 import subprocess
@@ -16,7 +15,7 @@ from pathlib import Path
 
 import libdqlitepy
 import pytest
-from support import LIBRARY, ROOT, free_address, host_and_port, wait_until
+from support import ROOT, free_address, host_and_port, wait_until
 from support.sql_threads import LOOP
 from support.tools import RECIPES
 
@@ -29,19 +28,9 @@ TOOLS = {
     "notes.rb": ["ruby-fiddle"],
     "notes.js": ["koffi"],
     "notes-queue.js": ["koffi"],
-    "notes.go": ["go"],
     "Notes.java": ["java", "javac", JNA],
 }
 each_example = pytest.mark.parametrize("example", [pytest.param(name, marks=pytest.mark.needs(*TOOLS[name])) for name in TOOLS])
-
-
-def build_go(folder, sources):
-    for name in ("libdqlitepy.so", "libdqlitepy.so.0"):
-        (folder / name).symlink_to(LIBRARY)
-    variables = {"GOCACHE": RECIPES / "go", "CGO_ENABLED": "1", "CPATH": ROOT / "include", "LIBRARY_PATH": folder}
-    copies = [shutil.copy(source, folder) for source in sources]
-    subprocess.run(["go", "build", "-o", "notes", *copies], cwd=folder, env=os.environ | variables, check=True)
-    return ["env", f"LD_LIBRARY_PATH={folder}", folder / "notes"]
 
 
 def build_java(folder, sources):
@@ -64,8 +53,8 @@ def command_of(tmp_path_factory):
     @functools.cache
     def command(example, *drivers):
         source = EXAMPLES / example
-        if build := {".go": build_go, ".java": build_java}.get(source.suffix):
-            return build(tmp_path_factory.mktemp("example"), [source, *drivers])
+        if source.suffix == ".java":
+            return build_java(tmp_path_factory.mktemp("example"), [source, *drivers])
         if drivers:  # a copy outside the repository
             text, source = "".join(path.read_text() for path in (source, *drivers)), tmp_path_factory.mktemp("copy") / example
             source.write_text(text)
@@ -208,7 +197,7 @@ def test_a_failed_transaction_says_why_and_leaves_nothing(example, command_of, s
     assert [ask(owner, "e"), ask(owner, "list")] == ["ok", "a  d e"]
 
 
-VALUES = {"notes.js": "values.js", "notes-queue.js": "values.js", "notes.go": "values.go", "Notes.java": "Values.java"}
+VALUES = {"notes.js": "values.js", "notes-queue.js": "values.js", "Notes.java": "Values.java"}
 
 
 @pytest.mark.parametrize("example", [pytest.param(name, marks=pytest.mark.needs(*TOOLS[name])) for name in VALUES])
@@ -224,19 +213,11 @@ def loop_wake_ups(process):
     raise AssertionError("the process runs no node")
 
 
-@pytest.mark.parametrize(
-    ("example", "driver"),
-    [
-        pytest.param("notes.go", "collecting.go", marks=pytest.mark.needs(*TOOLS["notes.go"]), id="go"),
-        pytest.param("Notes.java", "Collecting.java", marks=pytest.mark.needs(*TOOLS["Notes.java"]), id="java"),
-    ],
-)
-def test_threads_write_under_constant_garbage_collection(example, driver, command_of, start, address, tmp_path):
+@pytest.mark.needs(*TOOLS["Notes.java"])
+def test_threads_write_under_constant_garbage_collection(command_of, start, address, tmp_path):
     dots, size, stored = tmp_path / "stderr", 200, []
-    # Java's threads have small stacks anyway. With this limit, Go's need the library's own stacks too.
-    small_stacks = ["sh", "-c", 'ulimit -s 2048 && exec "$@"', "sh"]
     with dots.open("w") as stderr:
-        leader = start(*small_stacks, *command_of(example, DRIVERS / driver), uri(tmp_path, address), stderr=stderr)
+        leader = start(*command_of("Notes.java", DRIVERS / "Collecting.java"), uri(tmp_path, address), stderr=stderr)
     assert ask(leader, "list") == ""
     collections, wake_ups = dots.stat().st_size, loop_wake_ups(leader)
 

@@ -13,6 +13,8 @@
     sql_threads.py   on which threads those nodes run statements
     interpreters.py  Python code in another process; sharing.py has processes that take commands and fork
     crate.py         programs that use the Rust crate
+    go.py            programs that use the Go package
+    banks.py         a bank on three host programs of any language, through lost leaders
     checkers.py      what must hold for the records of writers
     wire.py          a raw client of the wire protocol
     forwarder.py     a proxy before a node, for lost and late messages

@@ -68,6 +68,8 @@ ALWAYS_IN_CI = (
     "tests/interop/test_mixed.py::test_upgrade_in_place_and_back",
     "tests/manual/test_binding_examples.py::test_threads_write_under",
     "tests/manual/test_walkthroughs.py::test_the_commands_work",
+    # The packages for other languages, with their lints.
+    "bindings/go/tests/",
     # This division itself.
     "tests/build/test_release_check.py",
 )
@@ -103,7 +105,7 @@ PARTS = {
     ),
     "program": Part("the other commands", cases="tests/program/", workers=4),
     "http": Part("SQL over HTTP", cases="tests/hrana/", workers=4),
-    "drivers": Part("the Python package and the extension, with the suites of others", cases="bindings/|tests/extension/"),
+    "drivers": Part("the packages and the extension, with the suites of others", cases="bindings/|tests/extension/"),
     "manual": Part("the samples and the site", cases="tests/manual/", workers=3),
     "packages": Part("the set-up, installations, the wheel, and pip with a git URL", cases="tests/build/", workers=3),
     "library": Part("SQL, memory, disks and repairs", cases="", workers=4),

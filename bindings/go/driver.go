@@ -1,0 +1,92 @@
+// Package dqlitepy is a driver for database/sql that runs a member of a replicated SQLite cluster in this process.
+//
+//	db, err := sql.Open("dqlitepy", "file:app.db?dir=data&address=127.0.0.1:9001")
+//
+// The guide is docs/using/go.md.
+package dqlitepy
+
+import (
+	"context"
+	"database/sql"
+	"database/sql/driver"
+	"sync"
+)
+
+func init() { sql.Register("dqlitepy", Driver{}) }
+
+// Keeps a pool from starting the node again while Shutdown stops it, or afterwards.
+var lifetime struct {
+	sync.RWMutex
+	shutdowns int
+}
+
+// Shutdown hands the leadership over and stops the process's nodes. Call it before the program ends, because Go runs
+// no exit handlers. Databases that are open fail with ErrShutdown from then on. A later sql.Open starts its node again.
+func Shutdown() error {
+	lifetime.Lock()
+	defer lifetime.Unlock()
+	lifetime.shutdowns++
+	return stopNodes()
+}
+
+// Driver is registered as "dqlitepy". Its names are the URIs and markers of docs/using/open.md.
+type Driver struct{}
+
+// Open returns one connection.
+func (Driver) Open(uri string) (driver.Conn, error) {
+	lifetime.RLock()
+	defer lifetime.RUnlock()
+	opened, err := openSession(uri)
+	if err != nil {
+		return nil, err
+	}
+	return &conn{session: opened}, nil
+}
+
+// OpenConnector is NewConnector without statements.
+func (Driver) OpenConnector(uri string) (driver.Connector, error) { return NewConnector(uri) }
+
+type connector struct {
+	uri       string
+	setup     []string
+	shutdowns int
+}
+
+// NewConnector starts the node of uri without waiting for other hosts, and returns a connector for sql.OpenDB.
+// Each new connection first runs the statements of setup, such as PRAGMAs.
+func NewConnector(uri string, setup ...string) (driver.Connector, error) {
+	lifetime.RLock()
+	defer lifetime.RUnlock()
+	first, err := openSession(uri)
+	if err != nil {
+		return nil, err
+	}
+	first.close()
+	return &connector{uri, append([]string(nil), setup...), lifetime.shutdowns}, nil
+}
+
+func (*connector) Driver() driver.Driver { return Driver{} }
+
+func (c *connector) Connect(ctx context.Context) (driver.Conn, error) {
+	opened, err := c.open()
+	if err != nil {
+		return nil, err
+	}
+	fresh := &conn{session: opened}
+	for _, statement := range c.setup {
+		if _, err := fresh.ExecContext(ctx, statement, nil); err != nil {
+			opened.close()
+			return nil, err
+		}
+	}
+	return fresh, nil
+}
+
+func (c *connector) open() (*session, error) {
+	lifetime.RLock()
+	defer lifetime.RUnlock()
+	if c.shutdowns != lifetime.shutdowns {
+		return nil, &Error{Code: ErrShutdown, Message: "Shutdown was called after this database was opened"}
+	}
+	return openSession(c.uri)
+}

@@ -1,0 +1,3 @@
+module dqlitepy
+
+go 1.19

@@ -1,0 +1,234 @@
+// This file has all calls of the C library.
+
+package dqlitepy
+
+/*
+#cgo pkg-config: dqlitepy
+#include <stdlib.h>
+#include <dqlitepy.h>
+
+// The last error belongs to a thread, and a goroutine may change its thread between two calls.
+static dqlitepy_completion ended(int code, dqlitepy_handle handle) {
+	dqlitepy_completion done = { .code = code, .handle = handle };
+	if (code != DQLITEPY_OK) {
+		done.sqlite_code = dqlitepy_last_sqlite_code();
+		done.message = dqlitepy_last_error();
+	}
+	return done;
+}
+
+static dqlitepy_completion open_session(const char *uri) {
+	dqlitepy_handle session = 0;
+	int code = dqlitepy_open(uri, &session);
+	if (code == DQLITEPY_OK) code = dqlitepy_session_set_column_info(session, 1);
+	dqlitepy_completion done = ended(code, session);
+	if (code != DQLITEPY_OK && session != 0) dqlitepy_session_close(session);
+	return done;
+}
+
+static dqlitepy_completion send_request(dqlitepy_handle session, uint64_t number, int how, const char *request, uint64_t size) {
+	dqlitepy_completion done = { 0 };
+	done.code = dqlitepy_session_request(session, number, how, request, size, &done);
+	return done;
+}
+
+static dqlitepy_completion next_rows(dqlitepy_handle rows, uint64_t number) {
+	dqlitepy_completion done = { 0 };
+	done.code = dqlitepy_rows_answer(rows, number, &done);
+	return done;
+}
+
+static dqlitepy_completion close_rows(dqlitepy_handle rows) { return ended(dqlitepy_rows_close(rows), 0); }
+
+static dqlitepy_completion stop_nodes(void) { return ended(dqlitepy_shutdown(), 0); }
+
+static int in_transaction(dqlitepy_handle session) {
+	int inside = 0;
+	dqlitepy_session_in_transaction(session, &inside);
+	return inside;
+}
+
+static int may_repeat(dqlitepy_handle session, unsigned attempts, uint64_t elapsed_ms) {
+	int repeat = 0;
+	dqlitepy_session_may_repeat(session, attempts, elapsed_ms, &repeat);
+	return repeat;
+}
+*/
+import "C"
+
+import (
+	"context"
+	"strings"
+	"time"
+	"unsafe"
+)
+
+// An action is a request's action with its flags (docs/reference/requests.md).
+type action C.int
+
+const (
+	actionExec     action = C.DQLITEPY_REQUEST_RUN | C.DQLITEPY_REQUEST_SCRIPT | C.DQLITEPY_REQUEST_NO_ROWS
+	actionQuery    action = C.DQLITEPY_REQUEST_RUN | C.DQLITEPY_REQUEST_SCRIPT | C.DQLITEPY_REQUEST_FIRST_ROWS
+	actionWhole    action = C.DQLITEPY_REQUEST_WHOLE | C.DQLITEPY_REQUEST_SCRIPT
+	actionBegin    action = C.DQLITEPY_REQUEST_BEGIN
+	actionReadOnly action = C.DQLITEPY_REQUEST_BEGIN_READ_ONLY
+	actionCommit   action = C.DQLITEPY_REQUEST_COMMIT
+	actionRollback action = C.DQLITEPY_REQUEST_ROLLBACK
+)
+
+const (
+	typeInteger  = C.DQLITEPY_INTEGER
+	typeFloat    = C.DQLITEPY_FLOAT
+	typeText     = C.DQLITEPY_TEXT
+	typeBlob     = C.DQLITEPY_BLOB
+	typeNull     = C.DQLITEPY_NULL
+	typeUnixTime = C.DQLITEPY_UNIXTIME
+	typeTimeText = C.DQLITEPY_ISO8601
+	typeBoolean  = C.DQLITEPY_BOOLEAN
+)
+
+// The library's codes. docs/reference/errors.md says what to do after each.
+const (
+	ErrNoMemory        Code = C.DQLITEPY_NOMEM
+	ErrInvalid         Code = C.DQLITEPY_INVALID
+	ErrNotFound        Code = C.DQLITEPY_NOTFOUND
+	ErrMisuse          Code = C.DQLITEPY_MISUSE
+	ErrNoLeader        Code = C.DQLITEPY_NOLEADER
+	ErrShutdown        Code = C.DQLITEPY_SHUTDOWN
+	ErrStopped         Code = C.DQLITEPY_STOPPED
+	ErrInternal        Code = C.DQLITEPY_INTERNAL
+	ErrTimeout         Code = C.DQLITEPY_TIMEOUT
+	ErrUnknown         Code = C.DQLITEPY_UNKNOWN // The write may be committed.
+	ErrRetry           Code = C.DQLITEPY_RETRY
+	ErrTransactionLost Code = C.DQLITEPY_TRANSACTION_LOST
+	ErrInterrupted     Code = C.DQLITEPY_INTERRUPTED
+	ErrSettingsLost    Code = C.DQLITEPY_SETTINGS_LOST
+	ErrStale           Code = C.DQLITEPY_STALE
+	ErrLeaseLost       Code = C.DQLITEPY_LEASE_LOST
+)
+
+type rowsHandle C.dqlitepy_handle
+
+// A session serves one goroutine at a time.
+type session struct {
+	handle C.dqlitepy_handle
+	// The number of the latest call that can be cancelled.
+	number C.uint64_t
+	// Whether the session's node has stopped.
+	isDead bool
+}
+
+func openSession(uri string) (*session, error) {
+	if strings.ContainsRune(uri, 0) {
+		return nil, &Error{Code: ErrInvalid, Message: "the URI contains a NUL"}
+	}
+	text := C.CString(uri)
+	defer C.free(unsafe.Pointer(text))
+	done := C.open_session(text)
+	if done.code != C.DQLITEPY_OK {
+		return nil, failure(done)
+	}
+	return &session{handle: done.handle}, nil
+}
+
+func stopNodes() error {
+	if done := C.stop_nodes(); done.code != C.DQLITEPY_OK {
+		return failure(done)
+	}
+	return nil
+}
+
+// send returns the answer, and a handle if more rows follow.
+func (s *session) send(ctx context.Context, how action, request []byte) ([]byte, rowsHandle, error) {
+	var start *C.char
+	if len(request) > 0 {
+		start = (*C.char)(unsafe.Pointer(&request[0]))
+	}
+	return s.call(ctx, func(number C.uint64_t) C.dqlitepy_completion {
+		return C.send_request(s.handle, number, C.int(how), start, C.uint64_t(len(request)))
+	})
+}
+
+// nextRows returns the next answer, and whether more rows follow.
+func (s *session) nextRows(ctx context.Context, rows rowsHandle) ([]byte, bool, error) {
+	answer, rest, err := s.call(ctx, func(number C.uint64_t) C.dqlitepy_completion {
+		return C.next_rows(C.dqlitepy_handle(rows), number)
+	})
+	return answer, rest != 0, err
+}
+
+func (s *session) closeRows(rows rowsHandle) error {
+	if done := C.close_rows(C.dqlitepy_handle(rows)); done.code != C.DQLITEPY_OK {
+		return s.failure(context.Background(), done)
+	}
+	return nil
+}
+
+func (s *session) call(ctx context.Context, run func(C.uint64_t) C.dqlitepy_completion) ([]byte, rowsHandle, error) {
+	number := C.uint64_t(0)
+	if ctx.Done() != nil {
+		if err := ctx.Err(); err != nil {
+			return nil, 0, err
+		}
+		s.number++
+		number = s.number
+		returned := make(chan struct{})
+		defer close(returned)
+		go cancelWith(ctx, returned, s.handle, number)
+	}
+	done := run(number)
+	if done.code != C.DQLITEPY_OK {
+		return nil, 0, s.failure(ctx, done)
+	}
+	if done.message == nil {
+		return nil, 0, nil
+	}
+	answer := append([]byte(nil), unsafe.Slice((*byte)(unsafe.Pointer(done.message)), done.tail)...)
+	C.dqlitepy_free(unsafe.Pointer(done.message))
+	return answer, rowsHandle(done.handle), nil
+}
+
+// Nobody waits for this goroutine, because a cancellation affects only its own call, however early or late it comes.
+func cancelWith(ctx context.Context, returned <-chan struct{}, handle C.dqlitepy_handle, number C.uint64_t) {
+	select {
+	case <-ctx.Done():
+		C.dqlitepy_session_cancel(handle, number)
+	case <-returned:
+	}
+}
+
+func (s *session) failure(ctx context.Context, done C.dqlitepy_completion) *Error {
+	err := failure(done)
+	err.session = s
+	switch err.Code {
+	case ErrInterrupted, ErrTransactionLost, ErrUnknown:
+		err.cause = ctx.Err()
+	case ErrShutdown, ErrStopped:
+		s.isDead = true
+	}
+	return err
+}
+
+func failure(done C.dqlitepy_completion) *Error {
+	defer C.dqlitepy_free(unsafe.Pointer(done.message))
+	return &Error{
+		Code:       Code(done.code),
+		SQLiteCode: SQLiteCode(done.sqlite_code),
+		Message:    C.GoString(done.message),
+		Statement:  int(done.tail),
+	}
+}
+
+func (s *session) inTransaction() bool { return C.in_transaction(s.handle) != 0 }
+
+func (s *session) mayRepeat(attempts int, elapsed time.Duration) bool {
+	return C.may_repeat(s.handle, C.uint(attempts), C.uint64_t(elapsed.Milliseconds())) != 0
+}
+
+func (s *session) close() { C.dqlitepy_session_close(s.handle) }
+
+func codeName(code Code) string { return C.GoString(C.dqlitepy_code_name(C.int(code))) }
+
+func sqliteCodeName(code SQLiteCode) string {
+	return C.GoString(C.dqlitepy_sqlite_code_name(C.int(code)))
+}

@@ -1,0 +1,101 @@
+"""The Go package, installed outside the checkout.
+
+DQLITEPY_TEST_SEED changes the seeds of the comparison with go-sqlite3 and of the bank.
+"""
+
+import functools
+import re
+import subprocess
+from contextlib import ExitStack
+
+import libdqlitepy
+import pytest
+from support import ROOT, free_address, go, wait_until
+from support.banks import Host, run_bank
+from support.seeds import chosen_seed
+
+# One worker compiles the package once.
+pytestmark = [pytest.mark.needs("go", "pkg-config"), pytest.mark.xdist_group("go")]
+
+
+@pytest.fixture(scope="module")
+def folder(tmp_path_factory):
+    return tmp_path_factory.mktemp("go")
+
+
+@pytest.fixture(scope="module")
+def run(folder):
+    environment = go.install(folder)
+
+    def run(*command, cwd=folder / "src/dqlitepy", **variables):
+        result = subprocess.run(command, cwd=cwd, env=environment | variables, capture_output=True, text=True, check=False)
+        assert result.returncode == 0, result.stdout + result.stderr
+        return result.stdout
+
+    return run
+
+
+@pytest.fixture(scope="module")
+def program(folder, run):
+    @functools.cache
+    def build(name):
+        run("go", "vet", f"./testdata/{name}")
+        run("go", "build", "-o", folder / name, f"./testdata/{name}")
+        return ["env", f"LD_LIBRARY_PATH={folder}", folder / name]
+
+    return build
+
+
+def test_format_and_vet(run):
+    assert run("gofmt", "-d", ".", ROOT / "benches/languages") == ""
+    run("go", "vet", ".")
+
+
+def test_the_tests_in_go(run, folder):
+    # With so small a limit, the library must bring its own stacks for Go's threads.
+    run("go", "test", "-c", "-o", folder / "tests")
+    assert run("sh", "-c", 'ulimit -s 2048 && exec "$@"', "sh", folder / "tests", "-test.timeout=10m") == "PASS\n"
+
+
+def test_the_sample_of_the_guide(run, folder, address, tmp_path):
+    guide = (ROOT / "docs/using/go.md").read_text()
+    (sample,), (command,) = re.findall(r"```go\n(.*?)```", guide, re.DOTALL), re.findall(r"^    (go mod .*)", guide, re.MULTILINE)
+    (tmp_path / "main.go").write_text(sample.replace("127.0.0.1:9001", address))
+    in_module = functools.partial(run, cwd=tmp_path, GO111MODULE="on")
+    in_module("go", "mod", "init", "app")
+    in_module(*command.replace("PATH/TO/bindings/go", f"{folder}/src/dqlitepy").split())
+    in_module("go", "build")
+    assert in_module("gofmt", "-d", ".") == ""
+    printed = re.findall(r"fmt.Println.* // (.*)", sample)
+    assert [in_module("./app").split() for _ in range(2)] == [printed] * 2 and printed
+
+
+@pytest.mark.needs(go.SQLITE3)
+@pytest.mark.parametrize("steps", [1500, pytest.param(15_000, marks=pytest.mark.long)])
+def test_values_and_errors_are_those_of_go_sqlite3(run, program, tmp_path, steps):
+    errors = run(*program("compare"), tmp_path, str(chosen_seed(steps)), str(steps)).split()
+    assert {"1", "20", "787", "1299", "1555", "sql:"} <= set(errors)
+
+
+@pytest.mark.needs(go.GORM)
+@pytest.mark.parametrize("faults", [3, pytest.param(16, marks=pytest.mark.long)])
+def test_a_bank_with_gorm_outlives_its_leaders(program, tmp_path, faults):
+    print(run_bank(program("bank"), tmp_path, faults, chosen_seed(1)))
+
+
+@pytest.mark.needs(go.GORM)
+def test_shutdown_hands_the_cluster_over(program, tmp_path):
+    """One of two hosts can continue only if the other has stopped in order."""
+    addresses, hosts = [free_address(), free_address()], {}
+    with ExitStack() as stack, libdqlitepy.Client(addresses) as client:
+        for address in addresses:
+            uri = f"file:bank.db?dir={tmp_path}/{address}&address={address}&cluster={','.join(addresses)}&sticky_leader=yes"
+            host = hosts[address] = Host([*program("bank"), uri])
+            stack.enter_context(host.process)
+            stack.callback(host.kill)
+        assert [host.ask("migrate 1") for host in hosts.values()] == [["ok", "0"]] * 2
+        wait_until(lambda: [member.role for member in client.cluster()] == [libdqlitepy.VOTER] * 2)
+        leader = hosts.pop(client.leader()).process
+        leader.terminate()
+        assert leader.wait() == 0
+        assert [host.ask("transfer k 0 1 5") for host in hosts.values()] == [["ok", "1"]]
