@@ -775,10 +775,8 @@ def storm(seed, seconds, nodes, work, load=LOAD, faults=None, say=print, members
     network = SlowLinks if members.rtt else Namespaces
     with harness.Cluster(work, nodes - members.go_dqlite, options={"voters": nodes} if nodes % 2 == 0 else None, network=network) as cluster:
         run = Storm(cluster, seed, load, say, DATABASES, pace, members)
-        # A longer storm gets smaller rows, so that its database grows no further than in 300 s: one VACUUM must not overwrite
-        # more than the 64 MiB that a node keeps for readers (docs/reference/limits.md). At a slow pace the bound is 60 s,
-        # because the VACUUM must not outlast the other writers' deadlines either.
-        run.copies = int(COPIES * min(1, (60 if pace < 1 else 300) / seconds))
+        if pace < 1:  # the database must not grow until one VACUUM outlasts the other writers' deadlines
+            run.copies = int(COPIES * min(1, 60 / seconds))
         if members.earlier:
             cluster.nodes[-1].library = members.earlier
         if members.snapshots:

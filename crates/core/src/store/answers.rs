@@ -2,6 +2,7 @@
 //! and DUMP (docs/reference/protocol.md, 5.5 and 5.8).
 
 use std::sync::{Arc, Weak};
+use std::time::Instant;
 
 use parking_lot::Mutex;
 
@@ -153,6 +154,14 @@ impl Pin {
 impl Catalog {
     pub(super) fn tree_of(&self, name: &[u8]) -> Option<Tree> {
         Some(self.databases.get(name)?.inner.lock().state.tree.clone())
+    }
+
+    /// See `History::trim`. The caller must not hold the lock of a database.
+    pub(super) fn trim_history(&mut self, now: impl FnOnce() -> Instant) -> bool {
+        self.history.trim(now, |name, indexes| {
+            let database = self.databases.get(name);
+            database.is_some_and(|it| it.inner.lock().may_be_read_at(indexes))
+        })
     }
 }
 

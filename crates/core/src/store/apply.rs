@@ -147,6 +147,9 @@ impl Store {
         let applied = self.apply_to(catalog, &database, entry, &command, limit);
         if applied.is_ok() {
             catalog.last_write = entry.index;
+            if catalog.trim_history(Instant::now) {
+                self.wake();
+            }
         }
         if !matches!(applied, Ok(Applied { has_deleted: false, .. })) {
             catalog.drop_if_unused(&database.name);
@@ -233,7 +236,10 @@ impl Store {
             self.wake();
         }
         match step {
-            Some(step) => catalog.history.add(&database.name, step, limit.history_allowance()),
+            Some(step) => {
+                let (allowance, has_readers) = (limit.history_allowance(), inner.may_be_read_at(0..entry.index));
+                catalog.history.add(&database.name, step, allowance, has_readers);
+            }
             None if applied.has_deleted => catalog.history.forget(&database.name),
             None => {}
         }

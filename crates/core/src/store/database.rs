@@ -131,11 +131,11 @@ impl Database {
 }
 
 impl Inner {
-    pub(super) fn may_be_read_before(&self, index: u64) -> bool {
+    pub(super) fn may_be_read_at(&self, indexes: std::ops::Range<u64>) -> bool {
         self.read_versions
             .iter()
             .filter_map(Weak::upgrade)
-            .any(|version| version.load(Relaxed) < index)
+            .any(|version| indexes.contains(&version.load(Relaxed)))
     }
 
     pub(super) fn view(&self, with_pending: bool) -> View {

@@ -2,6 +2,7 @@
 //! consistent snapshot by naming a Raft log index in its requests.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -17,6 +18,13 @@ const MOST_KEPT: usize = (64 << 20) / PAGE_SIZE;
 
 /// The same maximum for the blocks (256 MiB) that the earlier versions keep in the page file.
 const MOST_SLOTS: usize = (256 << 20) / PAGE_SIZE;
+
+/// A version that a client may be reading outlasts these two maxima for so long after it was replaced or last read. Otherwise one
+/// VACUUM of a larger database would end all its reads, however short.
+const GRACE: Duration = Duration::from_secs(15);
+
+/// Meanwhile a database may exceed the maxima by this multiple of its size, which allows a rewrite and the VACUUM after it.
+const COPIES_IN_GRACE: usize = 2;
 
 /// The maximum number of changed pages that are listed for a client. If more have changed, the client drops its whole cache.
 pub(super) const MOST_LISTED: usize = 4096;
@@ -67,6 +75,14 @@ impl Record {
             .then_some(step.time.max(time))
     }
 
+    /// Returns the log indexes at which the database had its oldest version, if that version is entitled to `GRACE`.
+    fn in_grace(&self, now: Instant) -> Option<Range<u64>> {
+        let (first, last) = (self.steps.front()?, self.steps.back()?);
+        let room = COPIES_IN_GRACE * first.before.size.max(last.before.size) as usize;
+        let fits = self.used.0 <= tunable(MOST_KEPT) + room && self.used.1 <= MOST_SLOTS + room;
+        (fits && now < first.time + GRACE).then_some(self.oldest..first.index)
+    }
+
     fn steps_after(&self, index: u64) -> impl Iterator<Item = &Step> {
         self.steps
             .range(self.steps.partition_point(|step| step.index <= index)..)
@@ -108,6 +124,10 @@ pub(super) struct History {
     order: VecDeque<Name>,
     /// The last database whose change has left it with more than its part.
     large: Option<Name>,
+    /// The large databases whose oldest version is in its `GRACE`. Their versions do not count against those of the others.
+    spared: Vec<Name>,
+    /// The pages that the memory limit left for earlier versions at the last change. This maximum has no grace.
+    allowed: usize,
     /// The total memory, in pages, that is used to keep earlier versions of the databases.
     pub(super) kept: usize,
     slots: usize,
@@ -150,11 +170,11 @@ impl History {
         }
     }
 
-    /// Records a change, and evicts the oldest changes if the history is too large. `allowance` is an additional cap in bytes.
-    pub(super) fn add(&mut self, database: &Name, step: Step, allowance: Option<u64>) {
-        let allowed = allowance.map_or(usize::MAX, |bytes| bytes as usize / PAGE_SIZE);
-        let most = tunable(MOST_KEPT).min(allowed);
-        let is_too_large = step.cost > most || step.slots > MOST_SLOTS;
+    /// Records a change; `trim` has to follow. `allowance` is an additional cap in bytes. `has_readers` is true if a client may be
+    /// reading the database.
+    pub(super) fn add(&mut self, database: &Name, step: Step, allowance: Option<u64>, has_readers: bool) {
+        self.allowed = allowance.map_or(usize::MAX, |bytes| bytes as usize / PAGE_SIZE);
+        let is_too_large = step.cost > self.allowed || (!has_readers && self.exceeds((step.cost, step.slots)));
         if is_too_large {
             self.drop_steps(database);
         }
@@ -170,22 +190,62 @@ impl History {
         record.used = (record.used.0 + step.cost, record.used.1 + step.slots);
         record.steps.push_back(step);
         self.order.push_back(Arc::clone(database));
-        if self.is_large(Some(database), most) {
+        if self.is_large(database) {
             self.large = Some(Arc::clone(database));
         }
-        while (self.kept > most || self.slots > MOST_SLOTS) && !self.order.is_empty() {
+    }
+
+    /// Evicts the oldest changes while the history is too large. `is_read` says whether a client may be reading a database as of
+    /// one of some log indexes. Returns true if a grace has begun, at whose end `trim` has to be called again.
+    pub(super) fn trim(&mut self, now: impl FnOnce() -> Instant, is_read: impl Fn(&[u8], Range<u64>) -> bool) -> bool {
+        if !self.exceeds((self.kept, self.slots)) {
+            self.spared.clear();
+            return false;
+        }
+        let now = now();
+        let has_grace = |history: &Self, name: &Name| {
+            let indexes = history.records.get(name).and_then(|it| it.in_grace(now));
+            history.kept <= history.allowed && indexes.is_some_and(|it| is_read(name, it))
+        };
+        let mut spared = std::mem::take(&mut self.spared);
+        spared.retain(|name| has_grace(self, name));
+        let known = spared.len();
+        while self.exceeds(self.used_without(&spared))
+            && let Some(oldest) = self.order.front()
+        {
+            let is_flooded = |name| self.is_large(name) && !spared.contains(name);
             // A flood of writes to one database must not end the open reads of the others.
-            if !self.is_large(self.order.front(), most) && self.is_large(self.large.as_ref(), most) {
+            if spared.contains(oldest) || (!self.is_large(oldest) && self.large.as_ref().is_some_and(is_flooded)) {
                 self.order.rotate_left(1);
+            } else if self.is_large(oldest) && has_grace(self, oldest) {
+                spared.push(Arc::clone(oldest));
             } else {
                 self.evict_oldest();
             }
         }
+        self.spared = spared;
+        self.spared.len() > known
     }
 
-    fn is_large(&self, database: Option<&Name>, most: usize) -> bool {
-        let record = database.and_then(|name| self.records.get(name));
-        record.is_some_and(|it| it.used.0 > most / PARTS || it.used.1 > MOST_SLOTS / PARTS)
+    pub(super) fn next_end_of_grace(&self) -> Option<Instant> {
+        let oldest = |name| self.records.get(name)?.steps.front();
+        self.spared.iter().filter_map(oldest).map(|it| it.time + GRACE).min()
+    }
+
+    fn used_without(&self, databases: &[Name]) -> (usize, usize) {
+        let records = databases.iter().filter_map(|name| self.records.get(name));
+        records.fold((self.kept, self.slots), |(kept, slots), it| {
+            (kept - it.used.0, slots - it.used.1)
+        })
+    }
+
+    fn exceeds(&self, (kept, slots): (usize, usize)) -> bool {
+        kept > tunable(MOST_KEPT).min(self.allowed) || slots > MOST_SLOTS
+    }
+
+    fn is_large(&self, database: &Name) -> bool {
+        let record = self.records.get(database);
+        record.is_some_and(|it| self.exceeds((it.used.0 * PARTS, it.used.1 * PARTS)))
     }
 
     /// Evicts the oldest versions that nobody has read for the time `age` before `now`.
@@ -268,17 +328,59 @@ impl History {
 mod tests {
     use super::*;
 
+    const SIZE: usize = 3 * MOST_KEPT;
+
     fn add(history: &mut History, name: &[u8], index: u64, cost: usize) {
+        add_while_read(history, name, index, cost, None, 0);
+    }
+
+    /// A client reads the database "read" as of the index `read`.
+    fn add_while_read(history: &mut History, name: &[u8], index: u64, cost: usize, limit: Option<u64>, read: u64) {
+        let mut before = Tree::default();
+        before.size = SIZE as u32;
         let step = Step {
             index,
-            before: Tree::default(),
+            before,
             numbers: Some(vec![2, 1]),
             cost,
             slots: 0,
             time: Instant::now(),
         };
         history.open(&name.into(), 1);
-        history.add(&name.into(), step, None);
+        history.add(&name.into(), step, limit, name == b"read");
+        history.trim(Instant::now, |name, at| name == b"read" && at.contains(&read));
+    }
+
+    fn oldest(history: &History, name: &[u8]) -> u64 {
+        history.get(name).unwrap().oldest
+    }
+
+    #[test]
+    fn a_version_that_is_read_outlasts_a_rewrite_until_its_grace_ends() {
+        let mut history = History::default();
+        add(&mut history, b"quiet", 2, 1);
+        add(&mut history, b"read", 3, 1);
+        add_while_read(&mut history, b"read", 4, SIZE, None, 3);
+        add_while_read(&mut history, b"quiet", 5, 1, None, 3);
+        assert_eq!([oldest(&history, b"quiet"), oldest(&history, b"read")], [1, 3]);
+        let end = history.next_end_of_grace().unwrap();
+        history.trim(|| end, |_, _| true);
+        assert_eq!([oldest(&history, b"quiet"), oldest(&history, b"read")], [1, 4]);
+        assert_eq!((history.kept, history.next_end_of_grace()), (2, None));
+    }
+
+    #[test]
+    fn a_grace_stays_within_two_copies_and_the_memory_limit() {
+        for (limit, most) in [(None, MOST_KEPT + 2 * SIZE), (Some((SIZE * PAGE_SIZE) as u64), SIZE)] {
+            let mut history = History::default();
+            for index in 2..200 {
+                add_while_read(&mut history, b"read", index, 1000, limit, 1);
+                add_while_read(&mut history, b"busy", index, 1, limit, 1);
+                assert!(history.kept <= most + 200);
+                assert_eq!(oldest(&history, b"read") == 1, (index as usize - 1) * 1000 <= most);
+            }
+            assert!(history.kept <= MOST_KEPT);
+        }
     }
 
     #[test]

@@ -353,6 +353,7 @@ impl Store {
     /// Releases the disk space of unreferenced blocks to the file system. May wait for disk I/O.
     pub fn release_space(&self) {
         self.release_deleted_snapshots();
+        self.catalog.lock().trim_history(Instant::now);
         if let Some(file) = &self.blocks.file {
             self.expire_history(Instant::now());
             self.blocks.damage.drop_unused_nodes();
@@ -375,14 +376,16 @@ impl Store {
         catalog.history.expire_oversized(OVERSIZED_AGE, now, |name, index| {
             databases
                 .get(name)
-                .is_some_and(|it| it.inner.lock().may_be_read_before(index))
+                .is_some_and(|it| it.inner.lock().may_be_read_at(0..index))
         });
         catalog.history.expire(age, now);
     }
 
-    /// Returns when `release_space` can free what a database had before it shrank.
+    /// Returns when `release_space` can free what a database had before it shrank, or has kept for a reader.
     pub fn next_release(&self) -> Option<Instant> {
-        Some(self.catalog.lock().history.oversized_since()? + OVERSIZED_AGE)
+        let history = &self.catalog.lock().history;
+        let oversized = history.oversized_since().map(|since| since + OVERSIZED_AGE);
+        oversized.into_iter().chain(history.next_end_of_grace()).min()
     }
 }
 
