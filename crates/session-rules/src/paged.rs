@@ -44,6 +44,8 @@ pub enum LockKind {
     Behind,
     /// The transaction may only read. Until `PagedSession::claim`, the leader may pass the lock on to a waiting writer.
     Guessed,
+    /// The transaction has had the lock, and lost it with the leader. A new leader's other writers wait for it.
+    Lost,
 }
 
 /// A callback that receives the database's newest version and its changed pages. The `Source` argument tells whether the leader or
@@ -141,6 +143,9 @@ impl<Session: Transport> PagedSession<Session> {
         }
         self.session.run(begin, deadline, |session| {
             let cluster = cluster_of(session, &known, deadline)?;
+            if kind != LockKind::Lost {
+                session.let_interrupted_writer_pass(deadline)?;
+            }
             let [lineage, index, term] = known.words_for(cluster);
             self.sends_deltas = session.conn()?.wants_deltas();
             let flags = if self.has_own_copy && self.sends_deltas {
@@ -168,7 +173,10 @@ impl<Session: Transport> PagedSession<Session> {
                     flags,
                 },
             };
-            ask(session, &request, cluster, begin, learn, deadline)
+            ask(session, &request, cluster, begin, learn, deadline)?;
+            // The node now expects reads of `known`. It keeps a later version for a reader only if that has asked for it.
+            session.conn()?.note_version(0);
+            Ok(())
         })
     }
 

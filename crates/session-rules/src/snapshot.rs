@@ -164,6 +164,10 @@ impl<Database: Shared> Snapshot<Database> {
 
     /// Takes the write lock. Fails if the database has changed since this snapshot.
     pub fn lock(&mut self, database: &Database, wait: Wait) -> Result<()> {
+        self.lock_as(LockKind::Plain, database, wait)
+    }
+
+    fn lock_as(&mut self, kind: LockKind, database: &Database, wait: Wait) -> Result<()> {
         if self.is_behind() {
             return Err(self.run_again());
         }
@@ -178,7 +182,7 @@ impl<Database: Shared> Snapshot<Database> {
             granted = update.changed.is_some_and(<[_]>::is_empty).then_some(state);
         };
         self.session
-            .lock(known.position, wait, LockKind::Plain, &mut learn, database.deadline())?;
+            .lock(known.position, wait, kind, &mut learn, database.deadline())?;
         let Some(state) = granted else {
             self.unlock(database);
             return Err(Error::sql(
@@ -334,7 +338,7 @@ impl<Database: Shared> Snapshot<Database> {
                 } else {
                     RELOCK_WAIT
                 };
-                self.lock(database, Wait { more, ..Wait::default() }).map_err(|error| {
+                self.lock_as(LockKind::Lost, database, Wait { more, ..Wait::default() }).map_err(|error| {
                     if self.may_run_again && matches!(error.sqlite_code(), BUSY | BUSY_SNAPSHOT) {
                         return Error::sql(RUN_AGAIN, "the write lock was lost with the leader; nothing was changed, and the statement has to run again");
                     }

@@ -34,6 +34,8 @@ pub trait Transport: Sized {
     fn conn(&mut self) -> Attempt<&mut Self::Conn>;
     /// Tells the leader the fences of leases before the next request, and again on each new connection.
     fn announce_leases(&mut self, fences: String);
+    /// Pauses before the first write lock of a connection to a new leader, so that the lock's former holder gets it back.
+    fn let_interrupted_writer_pass(&mut self, deadline: Instant) -> Attempt<()>;
     fn is_inside(&self) -> bool;
     fn is_on_copy(&self) -> bool;
     fn keeps_receipts(&self) -> bool;

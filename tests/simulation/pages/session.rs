@@ -246,6 +246,11 @@ impl Transport for Session {
         unreachable!("the holders of named leases write through sessions");
     }
 
+    /// The pause only spares a transaction, so no rule of safety depends on it.
+    fn let_interrupted_writer_pass(&mut self, _: Instant) -> Attempt<()> {
+        Ok(())
+    }
+
     fn is_inside(&self) -> bool {
         self.is_inside
     }

@@ -65,9 +65,7 @@ pub(in crate::db::session) fn before(
             }
         }
         if let Some(until) = session.replay.yields_until.take() {
-            let left = |end: Instant| end.saturating_duration_since(Instant::now());
-            let paused = session.wake().pause(left(until).min(left(deadline) / YIELD_DIVISOR));
-            paused.map_err(|_| Failed::Woken { unknown: false })?;
+            yield_for(session, until.saturating_duration_since(Instant::now()), deadline)?;
         }
     }
     if matches!(statement.kind, Sql::Other | Sql::Pragma) {
@@ -75,6 +73,31 @@ pub(in crate::db::session) fn before(
         session.replay.origin = None;
     }
     Ok(())
+}
+
+/// Call it before a session of the extension takes the write lock for a new transaction.
+pub(in crate::db) fn before_page_lock(session: &mut Session, deadline: Instant) -> Attempt<()> {
+    let number = session.leader.number;
+    if std::mem::replace(&mut session.replay.surveyed_connection, number) == number {
+        return Ok(());
+    }
+    // After a restart of their own node, the writers of a host keep their order by themselves (src/extension/handover.rs).
+    let follows_loss = number > 1 && session.connector().own_node().is_none();
+    let voters = session.leader.writer().map_or(0, |writer| writer.voters);
+    if !follows_loss && voters < 2 {
+        return Ok(());
+    }
+    let answer = session
+        .leader
+        .integers_if_known("SELECT dqlitepy_leader_age()", deadline)?;
+    let age = answer.and_then(|[ms]| ms.try_into().ok().map(Duration::from_millis));
+    yield_for(session, time_to_yield(age, follows_loss, voters), deadline)
+}
+
+fn yield_for(session: &Session, time: Duration, deadline: Instant) -> Attempt<()> {
+    let left = deadline.saturating_duration_since(Instant::now());
+    let paused = session.wake().pause(time.min(left / YIELD_DIVISOR));
+    paused.map_err(|_| Failed::Woken { unknown: false })
 }
 
 fn is_outdated(session: &Session) -> bool {

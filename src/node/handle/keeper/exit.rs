@@ -33,31 +33,53 @@ extern "C" fn on_exit() {
 
 fn stop_nodes() {
     let keepers = KEEPERS.get().lock().take().unwrap_or_default();
-    let deadline = end_of_drain(Instant::now() + limits::STOP.get());
-    let mut keepers: Vec<_> = keepers.iter().filter_map(Weak::upgrade).collect();
-    // The extension's transactions continue after a takeover, so only handles need the wait.
-    keepers.retain(|it| it.claims.sees_handles());
+    let limit = Instant::now() + limits::STOP.get();
+    let deadline = end_of_drain(limit);
+    let (stopping, stopped) = mpsc::channel::<()>();
+    // The extension's transactions continue after a takeover, so only handles need the stop.
+    let (keepers, of_extension): (Vec<_>, Vec<_>) =
+        (keepers.iter().filter_map(Weak::upgrade)).partition(|it| it.claims.sees_handles());
+    // An election would delay the other hosts' writers, and could fail the one that has the write lock.
+    for keeper in of_extension.into_iter().filter(|it| leads_others(it)) {
+        spawn_stop(&stopping, move || {
+            if let Ok(running) = keeper.node.running() {
+                running.give_lead_away(limit);
+            }
+        });
+    }
     // All of them first, because several may share a directory. The extension's keeper matters only if it runs the node.
     let departs = |it: &Keeper| !it.is_leaving() && (it.handle.get().is_some() || it.has_node());
     let partners: Vec<_> = keepers
         .iter()
         .map(|it| departs(it).then(|| it.announce_departure())?)
         .collect();
-    let (stopping, stopped) = mpsc::channel::<()>();
     for (keeper, partner) in keepers.into_iter().zip(partners) {
         if keeper.node.instance().is_some() || partner.is_some() {
-            // The callback's interpreter or data may be gone.
-            let _ = log::remove_within(Duration::ZERO);
-            let stopping = stopping.clone();
-            // Without a thread, the node ends as in a crash.
-            let _ = sys::spawn("dqlite-stop", move || {
+            spawn_stop(&stopping, move || {
                 if let Some(partner) = partner {
                     keeper.hand_over_if_last(&partner, deadline);
                 }
-                drop((keeper.node.instance().map(|_| keeper.node.stop()), stopping));
+                drop(keeper.node.instance().map(|_| keeper.node.stop()));
             });
         }
     }
     drop(stopping);
     let _ = stopped.recv_timeout(deadline.saturating_duration_since(Instant::now()));
+}
+
+fn leads_others(keeper: &Keeper) -> bool {
+    let node = keeper.node.instance();
+    node.is_some_and(|it| it.callbacks().reads().leads() && !it.callbacks().others().is_empty())
+}
+
+/// Runs `stop` on a thread, which holds a copy of `stopping` until it ends.
+fn spawn_stop(stopping: &mpsc::Sender<()>, stop: impl FnOnce() + Send + 'static) {
+    // The callback's interpreter or data may be gone.
+    let _ = log::remove_within(Duration::ZERO);
+    let stopping = stopping.clone();
+    // Without a thread, the node ends as in a crash.
+    let _ = sys::spawn("dqlite-stop", move || {
+        stop();
+        drop(stopping);
+    });
 }
