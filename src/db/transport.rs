@@ -6,14 +6,30 @@ use std::time::Instant;
 use dqlitepy_session_rules::transport::Transport;
 
 use crate::client::{Broken, Conn, Connector};
+use crate::db::polled_interrupts::Polled;
 use crate::db::session::call::Call;
 use crate::db::session::local_reads::{Reads, try_version};
+use crate::db::session::replay::survey;
 use crate::db::session::{Attempt, Place, Session};
 use crate::db::shared_state;
 use crate::db::sql::{Statement, statements};
 use crate::error::Result;
 
 pub(crate) type PagedSession = dqlitepy_session_rules::paged::PagedSession<Session>;
+
+impl Session {
+    /// Runs `requests` so that `sqlite3_interrupt` ends their waits. An interrupt closes the connections, even after a success.
+    fn polled<T>(&mut self, requests: impl FnOnce(&mut Self) -> T) -> T {
+        let Some(polled) = Polled::begin(self.wake()) else {
+            return requests(self);
+        };
+        let done = requests(self);
+        if polled.end() {
+            self.drop_connection("the call was interrupted");
+        }
+        done
+    }
+}
 
 impl Transport for Session {
     type Conn = Conn;
@@ -47,6 +63,10 @@ impl Transport for Session {
         self.settings.fence = Some((0, fences));
     }
 
+    fn let_interrupted_writer_pass(&mut self, deadline: Instant) -> Attempt<()> {
+        survey::before_page_lock(self, deadline)
+    }
+
     fn is_inside(&self) -> bool {
         Self::is_inside(self)
     }
@@ -64,7 +84,9 @@ impl Transport for Session {
     }
 
     fn roll_back(&mut self, deadline: Instant) {
-        Self::roll_back(self, deadline);
+        if self.in_transaction() {
+            self.polled(|session| session.roll_back(deadline));
+        }
     }
 
     fn run(
@@ -73,7 +95,7 @@ impl Transport for Session {
         deadline: Instant,
         mut attempt: impl FnMut(&mut Self) -> Attempt<()>,
     ) -> Result<()> {
-        self.execute(statement, &mut Call::Requests(&mut attempt), deadline)
+        self.polled(|session| session.execute(statement, &mut Call::Requests(&mut attempt), deadline))
             .map(drop)
     }
 
@@ -86,13 +108,7 @@ impl Transport for Session {
         let mut result = T::default();
         let mut send = |session: &mut Self| attempt(session).map(|it| result = it);
         self.place = Place::Leader;
-        Self::run(
-            self,
-            statement,
-            &mut Call::Requests(&mut send),
-            Instant::now(),
-            deadline,
-        )?;
+        self.polled(|session| session.run(statement, &mut Call::Requests(&mut send), Instant::now(), deadline))?;
         Ok(result)
     }
 
@@ -102,6 +118,6 @@ impl Transport for Session {
         deadline: Instant,
         attempt: &mut impl FnMut(&mut Self) -> Attempt<()>,
     ) -> bool {
-        try_version(self, statement, &mut Call::Requests(attempt), deadline)
+        self.polled(|session| try_version(session, statement, &mut Call::Requests(attempt), deadline))
     }
 }

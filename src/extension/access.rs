@@ -9,6 +9,7 @@ use parking_lot::{Condvar, Mutex};
 use super::directory;
 use super::handover::Handover;
 use crate::client::Connector;
+use crate::db::polled_interrupts::wait_in_steps;
 use crate::error::{Error, Kind, Result};
 use crate::fork::PerProcess;
 use crate::node::{Goal, Keeper, Place, holder};
@@ -87,11 +88,11 @@ impl Access {
     }
 
     pub(super) fn connector(&self, deadline: Instant) -> Result<Arc<Connector>> {
-        let mut route = self.route.lock();
-        self.decided
-            .wait_while_until(&mut route, |route| route.is_none(), deadline);
-        let decided = route.clone();
-        drop(route);
+        let decided = wait_in_steps(deadline, |step| {
+            let mut route = self.route.lock();
+            self.decided.wait_while_until(&mut route, |route| route.is_none(), step);
+            route.clone()
+        })?;
         decided.unwrap_or_else(|| {
             let starting = Error::new(
                 Kind::NoLeader,

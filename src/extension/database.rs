@@ -14,6 +14,7 @@ use super::guessed_locks::GuessedLocks;
 use super::handover::Handover;
 use super::openers::Openers;
 use super::rehearsal::Rehearsal;
+use crate::db::polled_interrupts::wait_in_steps;
 use crate::db::{PagedSession, Reads, SharedSession, Wait};
 use crate::error::{Error, Result};
 use crate::fork::PerProcess;
@@ -142,12 +143,12 @@ impl Database {
     ///
     /// The writers then share a few busy connections. TCP shrinks the window of an idle one, and needs another round trip for
     /// more than three pages. The leader counts the time here towards the place in its queue.
-    pub(super) fn one_by_one<T>(&self, wait: Wait, lock: impl FnOnce(Wait) -> T) -> T {
+    pub(super) fn one_by_one<T>(&self, wait: Wait, lock: impl FnOnce(Wait) -> Result<T>) -> Result<T> {
         let began = Instant::now();
         if !self.access.connector(began).is_ok_and(|it| it.is_beside_follower()) {
             return lock(wait);
         }
-        let _turn = self.asking.try_lock_for(wait.more);
+        let _turn = wait_in_steps(began + wait.more, |step| self.asking.try_lock_until(step))?;
         let waited = began.elapsed();
         lock(Wait {
             so_far: wait.so_far + waited,

@@ -10,7 +10,9 @@ use super::locking::Locking;
 use super::page_map::PageMap;
 use super::schema::Cookie;
 use super::snapshot::{BUSY_SNAPSHOT, Shared};
-use crate::client;
+use crate::client::{self, Connector};
+use crate::db::older_member;
+use crate::db::polled_interrupts::Polled;
 use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::page_cache::State;
@@ -328,7 +330,7 @@ impl File {
     fn set_page(&mut self, number: u32, page: &Page) -> Result<()> {
         if self.written.pages.len() == LARGEST_COMMIT as usize && !self.written.pages.contains_key(&number) {
             let connector = self.snapshot.as_ref().ok_or_else(unlocked)?.connector();
-            if !client::room(connector, self.database.deadline())?.takes_large {
+            if !interruptibly(connector, |it| client::room(it, self.database.deadline()))?.takes_large {
                 return Err(Error::sql(
                     FULL,
                     "a transaction may change at most 480 MiB, unless every member uses file mode (--storage file); nothing \
@@ -455,7 +457,7 @@ impl File {
         }
         if sealed.changes_schema
             && database.should_look_for_older_members()
-            && let Ok(Some(address)) = crate::db::older_member(snapshot.connector(), database.deadline())
+            && let Ok(Some(address)) = interruptibly(snapshot.connector(), |it| older_member(it, database.deadline()))
         {
             host.warn(&format!(
                 "the member {address} runs go-dqlite. It cannot start from a snapshot whose schema needs \
@@ -471,6 +473,13 @@ impl Drop for File {
         // The host is closing the file, and takes no error any more.
         let _ = self.unlock(Level::None);
     }
+}
+
+/// Asks the members outside a session, so that `sqlite3_interrupt` can end the wait.
+fn interruptibly<T>(connector: &Connector, ask: impl FnOnce(&Connector) -> T) -> T {
+    let slot = Arc::default();
+    let _polled = Polled::begin(&slot);
+    ask(&connector.for_call(&slot))
 }
 
 /// Returns the number of the page at `position`, and the offset in it.

@@ -17,6 +17,7 @@ use super::handover::Turn;
 use super::host::{Host, Intent, Running};
 use super::snapshot::{BUSY_SNAPSHOT, Shared};
 use super::write_behind::WriteBehind;
+use crate::db::polled_interrupts::wait_in_steps;
 use crate::db::{ReadMode, Wait};
 use crate::error::{Error, Kind, Result};
 
@@ -269,7 +270,8 @@ fn in_turn<T>(
             None if !handover.has_earlier_writer(database.name()) => return Ok((taken, None)),
             _ => release(taken),
         }
-        if !handover.wait_for_earlier_writers(database.name(), deadline) {
+        let have_ended = |step| handover.wait_for_earlier_writers(database.name(), step).then_some(());
+        if wait_in_steps(deadline, have_ended)?.is_none() {
             return Err(Error::sql(
                 BUSY,
                 "a writer that began before the node moved to another process has the lock",

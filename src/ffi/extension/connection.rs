@@ -4,10 +4,12 @@ use std::cell::Cell;
 use std::ffi::{c_int, c_void};
 use std::path::Path;
 use std::ptr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::host::{Api, RawFile, code, text};
 use super::names::path_of;
+use crate::db::polled_interrupts::Flag;
 use crate::extension::{Host, Place, Running};
 
 thread_local! {
@@ -70,6 +72,23 @@ impl Connection {
         // SAFETY: as above.
         let is_busy = move |statement: &*mut c_void| unsafe { api.stmt_busy(*statement) } != 0;
         std::iter::successors(next(ptr::null_mut()), move |statement| next(*statement)).filter(is_busy)
+    }
+
+    /// Returns a reader of the flag that `sqlite3_interrupt` sets. Pass it only to `heeding`, inside a method of the file.
+    pub(super) fn interrupt_flag(&self) -> Option<Flag> {
+        let is_interrupted = self.api.is_interrupted().filter(|_| !self.handle.is_null())?;
+        let place = self.handle.expose_provenance();
+        // SAFETY: while a method of the file runs, this place stays unchanged and its connection stays open. The function only
+        // loads an atomic flag, so any thread may call it.
+        Some(Arc::new(move || unsafe {
+            let handle = *ptr::with_exposed_provenance::<*mut c_void>(place);
+            !handle.is_null() && is_interrupted(handle) != 0
+        }))
+    }
+
+    /// Returns false between statements, where the flag may be left from an earlier one. A backup must not heed it.
+    pub(super) fn runs_statement(&self) -> bool {
+        self.busy_statements().next().is_some()
     }
 
     /// Returns the address of the connection, unless other connections may use the file too.

@@ -12,6 +12,7 @@ pub(super) mod code {
     pub(in super::super) const OK: c_int = 0;
     pub(in super::super) const ERROR: c_int = 1;
     pub(in super::super) const BUSY: c_int = 5;
+    pub(in super::super) const INTERRUPT: c_int = 9;
     pub(in super::super) const NOTFOUND: c_int = 12;
     pub(in super::super) const FULL: c_int = 13;
     pub(in super::super) const CANTOPEN: c_int = 14;
@@ -157,6 +158,12 @@ impl Api {
         247 filename_journal(name: *const c_char) -> *const c_char;
         248 filename_wal(name: *const c_char) -> *const c_char;
         264 db_name(connection: *mut c_void, position: c_int) -> *const c_char;
+    }
+
+    /// Returns `sqlite3_is_interrupted`, which SQLite has from 3.41 on.
+    pub(super) fn is_interrupted(self) -> Option<unsafe extern "C" fn(*mut c_void) -> c_int> {
+        // SAFETY: sqlite3ext.h of these versions has this type at this position.
+        unsafe { (self.libversion_number() >= 3_041_000).then(|| self.function(266)) }
     }
 
     /// Copies `text` into memory from SQLite's allocator, for SQLite to free.

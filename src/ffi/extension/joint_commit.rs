@@ -138,12 +138,14 @@ pub(super) unsafe fn before_deletion(name: &CStr) -> c_int {
 /// Stores the prepared parts one after the other, and discards the rest after a failure.
 fn store(mut files: Vec<&mut Inner>) -> c_int {
     files.retain(|it| is_prepared(it));
-    let mut code = code::OK;
+    let (mut code, has_parts) = (code::OK, files.len() > 1);
     for (stored, inner) in files.into_iter().enumerate() {
         if code != code::OK {
             inner.file.iter_mut().for_each(File::fail);
             continue;
         }
+        // An interrupt must not leave the transaction half done.
+        let ignored = inner.interrupt_flag.take_if(|_| has_parts);
         code = inner.call(code::IOERR_WRITE, |file, host| match file.commit_prepared(host) {
             Err(error) if stored > 0 => Err(Error::new(
                 Kind::Unknown,
@@ -151,6 +153,7 @@ fn store(mut files: Vec<&mut Inner>) -> c_int {
             )),
             result => result.map(|()| code::OK),
         });
+        inner.interrupt_flag = inner.interrupt_flag.take().or(ignored);
     }
     code
 }

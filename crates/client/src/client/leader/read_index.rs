@@ -6,17 +6,19 @@
 mod changes;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::client::connection::Conn;
+use crate::client::connection::interrupt::{Wake, WakeSlot};
 use crate::client::connection::queries::unexpected;
 use crate::client::replica::Replica;
 use crate::error::{Error, Kind, Result};
 use crate::freshness::{BootTime, CommitIndex, LatestBootTime, SharedProofs, behind};
 use crate::limits;
+use crate::net::Waker;
 use crate::sys;
 use crate::wire::{Request, Response};
 use changes::{Feed, Polls};
@@ -38,6 +40,8 @@ const LISTEN_MS: u64 = 5000;
 /// The minimum interval between the background thread's requests for the leader's commit index. It limits the request rate when
 /// reads allow almost no staleness.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(1);
+/// The interval at which a read that waits for another thread checks whether its call was interrupted.
+const INTERRUPT_CHECK: Duration = Duration::from_millis(20);
 
 /// Reads the clock of `BootTime`, which the core crate cannot do.
 pub trait BootClock {
@@ -61,7 +65,29 @@ fn nanos(time: Duration) -> u64 {
 
 /// Connects to the leader. This trait avoids a dependency cycle between `ReadIndex` and `Connector`.
 pub trait FindLeader: Send + Sync {
-    fn find_leader(&self, deadline: Instant) -> Result<Conn>;
+    /// `call` can interrupt the search.
+    fn find_leader(&self, call: Option<&WakeSlot>, deadline: Instant) -> Result<Conn>;
+}
+
+/// Interrupts the shared connection to the leader, but only as long as one call's question lasts.
+struct DuringQuestion(Weak<Waker>);
+
+impl Wake for DuringQuestion {
+    fn wake(&self) {
+        self.0.upgrade().inspect(|waker| waker.wake());
+    }
+
+    fn is_alive(&self) -> bool {
+        self.0.strong_count() > 0
+    }
+}
+
+fn is_interrupted(call: Option<&WakeSlot>) -> bool {
+    call.is_some_and(|it| it.check().is_err())
+}
+
+fn next_check(deadline: Instant) -> Instant {
+    deadline.min(Instant::now() + INTERRUPT_CHECK)
 }
 
 pub struct ReadIndex {
@@ -181,14 +207,16 @@ impl ReadIndex {
 
     /// Waits until this node has applied every write that was acknowledged before `since`. If this fails, the caller must send
     /// its read to the leader.
-    pub fn catch_up(self: &Arc<Self>, since: BootTime, deadline: Instant) -> Result<()> {
+    pub fn catch_up(self: &Arc<Self>, since: BootTime, call: &WakeSlot, deadline: Instant) -> Result<()> {
         if let Some(reason) = &self.questions.lock().unusable {
             return Err(reason.clone());
         }
-        let reached = self.ask_and_apply(since, deadline.min(Instant::now() + limits::CATCH_UP));
+        let reached = self.ask_and_apply_for(Some(call), since, deadline.min(Instant::now() + limits::CATCH_UP));
         reached.inspect_err(|reason| {
-            self.questions.lock().unusable = Some(reason.clone());
-            self.refresh();
+            if !is_interrupted(Some(call)) {
+                self.questions.lock().unusable = Some(reason.clone());
+                self.refresh();
+            }
         })
     }
 
@@ -214,25 +242,35 @@ impl ReadIndex {
     }
 
     fn ask_and_apply(&self, since: BootTime, deadline: Instant) -> Result<()> {
-        let answer = self.answer(since, deadline)?;
+        self.ask_and_apply_for(None, since, deadline)
+    }
+
+    fn ask_and_apply_for(&self, call: Option<&WakeSlot>, since: BootTime, deadline: Instant) -> Result<()> {
+        let answer = self.answer(call, since, deadline)?;
         self.set_feed(if answer.index == 0 { Feed::Polling } else { Feed::Log });
-        self.proofs
-            .await_index(answer, |index| self.replica.wait_applied(index, deadline))
+        self.proofs.await_index(answer, |index| {
+            while !self.replica.wait_applied(index, next_check(deadline)) {
+                if Instant::now() >= deadline || is_interrupted(call) {
+                    return false;
+                }
+            }
+            true
+        })
     }
 
     /// Returns the leader's commit index as of `since` or later. Asks the leader if the cached index is older.
-    fn answer(&self, since: BootTime, deadline: Instant) -> Result<CommitIndex> {
+    fn answer(&self, call: Option<&WakeSlot>, since: BootTime, deadline: Instant) -> Result<CommitIndex> {
         let mut questions = self.questions.lock();
         loop {
             let newest = questions.answer;
             match newest {
                 Some(answer) if answer.covers(since) => return Ok(answer),
                 _ if questions.closed => return Err(Error::new(Kind::Stopped, "the node is stopped")),
-                _ if !questions.asking => questions = self.ask(questions, deadline)?,
-                _ if self.answered.wait_until(&mut questions, deadline).timed_out() => {
+                _ if !questions.asking => questions = self.ask(questions, call, deadline)?,
+                _ if Instant::now() >= deadline || is_interrupted(call) => {
                     return Err(behind("the leader did not say in time how much is committed"));
                 }
-                _ => {}
+                _ => _ = self.answered.wait_until(&mut questions, next_check(deadline)),
             }
         }
     }
@@ -241,13 +279,14 @@ impl ReadIndex {
     fn ask<'a>(
         &'a self,
         mut questions: MutexGuard<'a, Questions>,
+        call: Option<&WakeSlot>,
         deadline: Instant,
     ) -> Result<MutexGuard<'a, Questions>> {
         let asked_at = BootTime::now();
         let conn = questions.conn.take();
         questions.asking = true;
         drop(questions);
-        let asked = self.ask_leader(conn, deadline);
+        let asked = self.ask_leader(conn, call, deadline);
         let mut questions = self.questions.lock();
         questions.asking = false;
         self.answered.notify_all();
@@ -258,16 +297,20 @@ impl ReadIndex {
     }
 
     /// Asks the leader for its commit index. `kept` is the connection on which the previous request was answered.
-    fn ask_leader(&self, mut kept: Option<Conn>, deadline: Instant) -> Result<(Conn, u64)> {
+    fn ask_leader(&self, mut kept: Option<Conn>, call: Option<&WakeSlot>, deadline: Instant) -> Result<(Conn, u64)> {
         let connector = self.connector.get().ok_or_else(|| behind("it is starting"))?;
         loop {
             let is_new = kept.is_none();
             let mut conn = match kept.take() {
                 Some(conn) => conn,
                 None => connector
-                    .find_leader(deadline)
+                    .find_leader(call, deadline)
                     .map_err(|error| behind(error.message()))?,
             };
+            let waker = Arc::new(conn.waker());
+            if let Some(call) = call {
+                call.watch(Box::new(DuringQuestion(Arc::downgrade(&waker))))?;
+            }
             let request = Request::Index {
                 member: self.member,
                 applied: self.replica.applied_index(),

@@ -176,7 +176,7 @@ impl ReadIndex {
 
 impl Poll {
     fn open(connector: &dyn FindLeader, name: &str, deadline: Instant) -> Result<Self> {
-        let mut conn = connector.find_leader(deadline)?;
+        let mut conn = connector.find_leader(None, deadline)?;
         let request = Request::Open {
             name: name.as_bytes(),
             flags: 0,

@@ -59,7 +59,7 @@ fn a_copy_is_as_new_as_the_last_question_whose_answer_is_applied() {
     index.replica().applied(9, None);
     let asked = fake.world().questions;
     // The answer of before is enough for a read from before.
-    index.catch_up(before, soon()).unwrap();
+    index.catch_up(before, &WakeSlot::default(), soon()).unwrap();
     assert_eq!(fake.world().questions, asked);
     index.ask_and_apply(BootTime::now(), soon()).unwrap();
     assert_eq!(fake.world().questions, asked + 1);
@@ -96,7 +96,7 @@ fn the_background_asks_in_time() {
     let age = Duration::from_millis(400);
     let read = || {
         index.keep_fresh(Some(age));
-        index.catch_up(BootTime::now().before(age), soon())
+        index.catch_up(BootTime::now().before(age), &WakeSlot::default(), soon())
     };
     let began = Instant::now();
     let mut reads = 0;
