@@ -9,7 +9,7 @@ use super::joint_commit;
 use super::journal::IN_MEMORY;
 use super::names::Names;
 use super::session;
-use super::state::Inner;
+use super::state::{Inner, Outcomes};
 use crate::error::{Error, Result};
 use crate::extension::{Answer, File, Level, Pragmas};
 use crate::ffi::guard::caught;
@@ -50,6 +50,7 @@ impl Database {
         let inner = Box::new(Inner {
             last_error: file.as_ref().err().map(ToString::to_string).unwrap_or_default(),
             warning: warning_about(names.path()),
+            outcomes: Outcomes::default(),
             file,
             connection,
             names,
@@ -57,6 +58,7 @@ impl Database {
             pragmas: Pragmas::default(),
             gets_controls: false,
             listed_under: None,
+            interrupt_flag: None,
         });
         Self {
             base: RawFile {
@@ -204,7 +206,10 @@ unsafe extern "C" fn control(file: *mut RawFile, operation: c_int, argument: *mu
     inner.gets_controls = true;
     let (api, words) = (inner.connection.api, argument.cast::<*mut c_char>());
     match operation {
-        PDB => inner.connection.handle = argument.cast_const().cast(),
+        PDB => {
+            inner.connection.handle = argument.cast_const().cast();
+            inner.interrupt_flag = inner.connection.interrupt_flag();
+        }
         BUSYHANDLER => inner.connection.busy_handler = argument.cast_const().cast(),
         // The first signal of a commit that arrives stores it. SQLite sends SYNC, then xSync unless synchronous is OFF, and then
         // COMMIT_PHASETWO, whose error it ignores in a commit to several files.

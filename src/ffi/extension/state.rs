@@ -6,6 +6,7 @@ use std::ffi::c_int;
 use super::connection::Connection;
 use super::host::code;
 use super::names::Names;
+use crate::db::polled_interrupts::{Flag, heeding};
 use crate::error::{Error, Kind, Result};
 use crate::extension::{Answer, File, Host, Pragmas, RUN_AGAIN};
 use crate::ffi::guard::caught;
@@ -22,12 +23,26 @@ pub(super) struct Inner {
     pub(super) generation: u64,
     pub(super) last_error: String,
     pub(super) warning: String,
+    pub(super) outcomes: Outcomes,
     pub(super) pragmas: Pragmas,
     /// Whether SQLite's xFileControl calls reach this file. SQLite makes some while opening a file, but a VFS that wraps ours may
     /// not forward them.
     pub(super) gets_controls: bool,
     /// The address of the connection under which `joint_commit` lists this file.
     pub(super) listed_under: Option<usize>,
+    /// None if `sqlite3_interrupt` ends no wait.
+    pub(super) interrupt_flag: Option<Flag>,
+}
+
+/// Counts the ends of a connection's transactions. From `PRAGMA dqlitepy_outcomes` before and after a failed one, Python's
+/// `run_transaction` learns whether a repetition is safe. SQLite's error codes do not tell what was committed before the error.
+#[derive(Default)]
+pub(super) struct Outcomes {
+    /// The commits that have succeeded, or may have.
+    commits: u64,
+    /// The failures that have changed nothing, and that another attempt may not meet.
+    losses: u64,
+    text: String,
 }
 
 impl Inner {
@@ -37,20 +52,28 @@ impl Inner {
         otherwise: c_int,
         body: impl FnOnce(&mut File, &Connection) -> Result<c_int>,
     ) -> c_int {
+        let mut was_interrupted = false;
         let error = match &mut self.file {
             _ if self.generation != fork::generation() => {
                 Error::misuse("the connection was opened before fork(): open a new one in this process")
             }
-            Ok(file) => match caught(|| body(file, &self.connection)) {
-                Ok(code) => return code,
-                Err(error) => file.explain(error),
-            },
+            Ok(file) => {
+                let flag = self.interrupt_flag.clone();
+                let flag = flag.filter(|is_set| !is_set() || self.connection.runs_statement());
+                let done;
+                (done, was_interrupted) = heeding(flag, || caught(|| body(file, &self.connection)));
+                match done {
+                    Ok(code) => return code,
+                    Err(error) => file.explain(error),
+                }
+            }
             Err(error) => {
                 let error = error.clone();
                 return self.fail(code::CANTOPEN, &error);
             }
         };
         let code = match (error.kind(), error.sqlite_code() & 0xff) {
+            (kind, _) if was_interrupted && kind != Kind::Unknown => code::INTERRUPT,
             // After a failed commit, SQLITE_BUSY would say that the transaction is still open.
             (_, code::BUSY) if otherwise == code::IOERR_LOCK => error.sqlite_code(),
             (_, code @ (code::FULL | code::CANTOPEN | RUN_AGAIN)) => code,
@@ -64,7 +87,13 @@ impl Inner {
 
     pub(super) fn fail(&mut self, code: c_int, error: &Error) -> c_int {
         self.last_error = error.to_string();
-        if code & 0xff != code::BUSY && code != RUN_AGAIN {
+        match error.kind() {
+            Kind::Unknown => self.outcomes.commits += 1,
+            _ if code == code::INTERRUPT => {}
+            Kind::TransactionLost | Kind::Retry | Kind::Stale => self.outcomes.losses += 1,
+            _ => {}
+        }
+        if code & 0xff != code::BUSY && code != RUN_AGAIN && code != code::INTERRUPT {
             self.connection.api.log(code, &self.last_error);
             log::error(format_args!("{error}"));
         }
@@ -77,6 +106,8 @@ impl Inner {
 
     /// Returns an error code if the statement that is ending has seen rows that may never be committed.
     pub(super) fn confirm(&mut self) -> c_int {
+        // SQLite gets here at the end of each commit, and never in a rollback.
+        self.outcomes.commits += 1;
         self.call(code::IOERR_WRITE, |file, _| file.confirm().map(|()| code::OK))
     }
 
@@ -103,6 +134,11 @@ impl Inner {
         }
         if name.eq_ignore_ascii_case("dqlitepy_warning") {
             return Answer::Text(&self.warning);
+        }
+        if name.eq_ignore_ascii_case("dqlitepy_outcomes") {
+            let Outcomes { commits, losses, text } = &mut self.outcomes;
+            *text = format!("{commits} {losses}");
+            return Answer::Text(text);
         }
         if name.eq_ignore_ascii_case("dqlitepy_database") {
             return Answer::Text(self.file.as_ref().map_or("", File::name));
