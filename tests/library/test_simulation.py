@@ -182,6 +182,7 @@ BUGS = {
     "other_cluster": "lost update|stale pages|wrong pages",
     "overtaking_entry": r"node \d+ has failed: broken invariant",
     "pending_grant": "former instance",
+    "proof_in_memory": "stale answer|stale pages",
     "replay_into_held_lock": "lost update",
     "replay_of_conflict_without_first_read": "lost update|stale pages|wrong pages",
     "replay_of_unknown_commit": "wrong outcome",
@@ -208,5 +209,7 @@ def test_each_other_bug_is_a_marked_rule():
 @pytest.mark.long
 @pytest.mark.parametrize(("bug", "violation"), BUGS.items())
 def test_it_finds_a_planted_bug(bug, violation):
-    options = ["--leases"] if "instance" in violation else ["--replay"] if bug.startswith(("replay", "held")) else []
+    # Runs with replay have the most commits of sessions.
+    has_replay = bug.startswith(("replay", "held", "unproven_commit"))
+    options = ["--leases"] if "instance" in violation else ["--replay"] if has_replay else []
     find(violation, *options, bug=bug)
