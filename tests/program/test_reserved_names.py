@@ -40,9 +40,24 @@ def test_a_reserved_name_opens_only_if_its_database_exists(node, name):
             libdqlitepy.open(target)
 
     with closing(libdqlitepy.connect(addresses=node.list, database=name)) as db:
+        # Only a CREATE in an empty database is refused, so this stands in for a client of another library.
+        db.executescript("PRAGMA user_version = 1")
         db.executescript("CREATE TABLE t(a); INSERT INTO t VALUES (7)")
     assert ok("--create", node.list, name, "SELECT a FROM t") == "7\n"
     assert run_python(THROUGH_EXTENSION, marker)[1] == "[(7,)]\n"
     for target in (uri, marker):
         with closing(libdqlitepy.open(target)) as db:
             assert db.execute("SELECT a FROM t").fetchall() == [(7,)]
+
+
+@pytest.mark.parametrize("name", ["dqlitepy-instance", "dqlitepy-restore-from"])
+def test_a_plain_session_creates_no_database_that_backups_skip(node, name):
+    with closing(libdqlitepy.connect(addresses=node.list, database=name, autocommit=True)) as db:
+        for work in (lambda: db.execute("create table t(a)"), lambda: db.cursor().execute("CREATE VIEW v AS SELECT 1")):
+            for begin in ("SELECT 1", "BEGIN"):
+                db.execute(begin)
+                with pytest.raises(libdqlitepy.Error, match="is reserved"):
+                    work()
+                if db.in_transaction:
+                    db.execute("ROLLBACK")
+        assert db.execute("SELECT * FROM sqlite_schema").fetchall() == []

@@ -84,8 +84,7 @@ impl SharedSession {
 
     /// Replaces the database by a SQLite file.
     pub(crate) fn restore(&self, restore: &Restore<'_>, report: Report<'_>) -> Result<()> {
-        self.aside(report, |task| {
-            task.check_alone()?;
+        self.fill(report, |task| {
             restore.run(task).inspect_err(|error| {
                 if error.kind() == Kind::Unknown {
                     task.own.note_undecided(task.taken);
@@ -98,17 +97,21 @@ impl SharedSession {
 
     /// Loads everything in the SQLite file `source` into the database.
     pub(crate) fn load_file(&self, source: &Path, report: Report<'_>) -> Result<()> {
-        self.aside(report, |task| {
-            task.check_alone()?;
-            file::load(task, source)
-        })
+        self.fill(report, |task| file::load(task, source))
     }
 
     /// Loads an SQL script into the database, batching its statements into transactions.
     pub(crate) fn load_script(&self, sql: &str, report: Report<'_>) -> Result<()> {
+        self.fill(report, |task| script::load(task, sql))
+    }
+
+    /// Runs a restore or a load.
+    fn fill(&self, report: Report<'_>, body: impl FnOnce(&mut Task<'_>) -> Result<()>) -> Result<()> {
         self.aside(report, |task| {
             task.check_alone()?;
-            script::load(task, sql)
+            let deadline = task.deadline();
+            task.own.check_reserved("CREATE", deadline)?;
+            body(task)
         })
     }
 

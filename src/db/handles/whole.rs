@@ -31,12 +31,17 @@ impl SharedSession {
         let (mut answers, mut results) = (Answers::default(), Vec::new());
         // Nothing may fail after the commit.
         memory::reserve(&mut results, all.len(), "results")?;
-        self.call_sql("", |core, deadline| core.run_whole(&statements, &mut answers, deadline))
-            .inspect_err(|error| {
-                *failed = answers
-                    .failed
-                    .filter(|_| matches!(error.kind(), Kind::Sql | Kind::Invalid | Kind::Misuse));
-            })?;
+        self.call_sql("", |core, deadline| {
+            for (sql, _) in &statements {
+                core.check_reserved(sql.text, deadline)?;
+            }
+            core.run_whole(&statements, &mut answers, deadline)
+        })
+        .inspect_err(|error| {
+            *failed = answers
+                .failed
+                .filter(|_| matches!(error.kind(), Kind::Sql | Kind::Invalid | Kind::Misuse));
+        })?;
         results.extend(iter::zip(all, answers.complete).map(|(statement, answer)| {
             let rows = ResultRows::empty(Arc::clone(self), Some(Arc::clone(&statement.sql)));
             rows.with_parts(answer.parts).with_changes(answer.changes)

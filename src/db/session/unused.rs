@@ -1,6 +1,8 @@
-//! Refuses the statements of a session whose database is empty, although its caller probably expects data.
+//! Refuses the statements of a session whose database is empty, although its caller probably expects data, or has a reserved name.
 
 use std::time::Instant;
+
+use dqlitepy_common::reserved;
 
 use super::Session;
 use crate::error::{Error, Result};
@@ -14,6 +16,15 @@ const CANTOPEN: i32 = 14;
 impl Session {
     pub(crate) fn is_database_used(&mut self, deadline: Instant) -> Result<bool> {
         Ok(!self.texts(IS_USED, deadline)?.is_empty())
+    }
+
+    /// Fails if `sql` would create a database that backups skip.
+    #[inline]
+    pub(in crate::db) fn check_reserved(&mut self, sql: &str, deadline: Instant) -> Result<()> {
+        if !reserved::is_foreign_creation(self.database(), sql) || self.is_database_used(deadline)? {
+            return Ok(());
+        }
+        reserved::refusal(self.database()).map_or(Ok(()), |text| Err(Error::sql(CANTOPEN, &text)))
     }
 
     /// Call it before each of the caller's statements. Loads and restores do not, so that they can fill the database.

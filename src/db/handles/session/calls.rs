@@ -20,7 +20,7 @@ const LONGEST_LOOK: Duration = Duration::from_secs(1);
 impl SharedSession {
     /// Locks the session and runs `body` with the call's deadline. Another thread can interrupt the call.
     pub(crate) fn call<T>(&self, body: impl FnOnce(&mut Session, Instant) -> Result<T>) -> Result<T> {
-        self.call_after(|session, _| session.check_free(), body)
+        self.call_after(Self::check_free, body)
     }
 
     /// Like `call`, for a statement. An unfinished result does not prevent it, because its rows are received first.
@@ -31,7 +31,11 @@ impl SharedSession {
     ) -> Result<T> {
         self.call_after(
             |session, deadline| session.keep_unread_rows(sql, deadline),
-            |core, deadline| core.check_used(deadline).and_then(|()| body(core, deadline)),
+            |core, deadline| {
+                core.check_used(deadline)?;
+                core.check_reserved(sql, deadline)?;
+                body(core, deadline)
+            },
         )
     }
 
