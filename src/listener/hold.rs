@@ -83,7 +83,9 @@ impl Hold {
             (Some(exception), Request::Open { name, .. } | Request::Dump { name }) if name != exception.as_bytes() => {
                 Err(Refused {
                     code: NOT_LEADER,
-                    message: "the cluster is being restored, and accepts clients when that is complete".to_owned(),
+                    message: "the cluster is being restored, or waits for the store of its backup, and accepts clients afterwards. \
+                              The node's log tells what it waits for"
+                        .to_owned(),
                 })
             }
             _ => Ok(()),

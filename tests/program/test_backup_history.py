@@ -148,14 +148,21 @@ def test_a_copy_of_the_configuration_does_not_get_the_store(folder: Folder) -> N
         with Cluster(Path("staging").resolve(), 1, node=Server) as staging:
             staging[1].serve(None, *options, "--http", http)
             staging[1].wait_for_log("does not get ready")
-            set_version(staging, 99)
+            assert "waits for the store" in fails("--timeout", "1", staging.list, "app.db", "PRAGMA user_version = 98", code=3)
             assert metric("store_conflict", http) == 1
             assert production[1].stop() == 0
+            staging[1].stop()
+            staging[1].serve(None)
+            set_version(staging, 99)
             # A cluster that has seen the owner is refused at once, however long the owner has been silent.
             for heartbeat in folder.root.glob("v2/.clusters/*.heartbeat"):
                 heartbeat.unlink()
             assert "--take-over" in fails("backup", staging.list, folder.name)
             assert stored_version(folder) == 1
+            staging[1].stop()
+            staging[1].serve(None, *options, "--http", http)
+            staging[1].wait_for_log("does not get ready")
+            assert "waits for the store" in fails("--timeout", "1", staging.list, "app.db", "PRAGMA user_version = 98", code=3)
             ok("backup", staging.list, folder.name, "--take-over")
             assert stored_version(folder) == 99
             wait_until(lambda: metric("store_conflict", http) == 0, what="the end of the conflict")

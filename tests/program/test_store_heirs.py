@@ -210,6 +210,63 @@ def test_a_store_that_has_lost_its_histories_gives_no_empty_service(node: Cluste
         add(new, "first")
 
 
+def delete_files(top: Path) -> None:
+    for path in [it for it in top.rglob("*") if it.is_file()]:
+        path.unlink()
+
+
+@pytest.mark.parametrize("evidence", ["stored", "*.end"])
+@pytest.mark.parametrize("lose", [shutil.rmtree, delete_files])
+def test_a_store_that_has_lost_one_database_gives_no_service_without_it(node: Cluster, folder: Folder, lose, evidence) -> None:
+    """A killed backup leaves no note of a history's end, and 0.9 leaves only that."""
+    add(node, "row")
+    for name in ("other.db", "deleted.db"):
+        ok("--create", node.list, name, "CREATE TABLE t(a)")
+    ok("backup", node.list, folder.name)
+    ok("delete", node.list, "deleted.db", "--yes")
+    ok("backup", node.list, folder.name)
+    for name in ("other.db", "deleted.db"):
+        lose(folder.root / "v2" / name)
+    for note in (folder.root / "notes/v2/other.db").iterdir():
+        if not note.match(evidence):
+            note.unlink()
+    refusal = "has lost all backups of other.db. What to do"
+    said = refused_start("new", "--restore-from", folder.name)
+    assert refusal in said and refusal in fails("restore", node.list, folder.name, "--yes")
+    ok("restore", folder.name, "--database", "app.db", "--output", "copy.db")
+    ok("delete", node.list, "other.db", "--yes")
+    assert refusal in run("status", "--check", "--backup", folder.name, node.list).stderr
+    [notes] = set(re.findall(r"such as the folder (\S+)\.\s", said))
+    shutil.rmtree(folder.root / notes)
+    with servers(Path("new").resolve(), 1, "--restore-from", folder.name) as new:
+        assert sql(new, ROWS) == "row"
+
+
+@pytest.mark.parametrize("left", ["notes", "signs of 0.9", "only the record of the claim"])
+def test_a_mark_that_has_outlived_the_backups_gives_no_empty_service(node: Cluster, folder: Folder, left: str) -> None:
+    ok("backup", "--create", folder.name)
+    mark = (folder.root / "notes/created").read_bytes()
+    add(node, "row")
+    ok("backup", node.list, folder.name)
+    folder.write("notes/created", mark)
+    delete_files(folder.root / ("v2" if left == "only the record of the claim" else "v2/app.db"))
+    if left != "notes":
+        shutil.rmtree(folder.root / "notes/v2")
+        for sign in folder.root.glob("v2/.clusters/*.single"):
+            sign.write_text(json.dumps({key: value for key, value in json.loads(sign.read_text()).items() if key != "term"}))
+    assert "the cluster would start empty" in refused_start("new", "--restore-from", folder.name)
+    assert "ready for a first deployment" in ok("backup", "--create", folder.name)
+    with servers(Path("new").resolve(), 1, "--restore-from", folder.name) as new:
+        add(new, "first")
+
+
+def test_a_store_stays_new_until_a_deployment_has_a_database(folder: Folder) -> None:
+    ok("backup", "--create", folder.name)
+    for name in ("first", "second"):
+        with new_cluster(name, "--restore-from", folder.name, "--backup", folder.name) as cluster:
+            assert cluster[1].stop() == 0
+
+
 def test_no_member_gets_ready_from_a_store_that_was_not_created(folder: Folder, tmp_path: Path) -> None:
     with Cluster(tmp_path, 3, node=Server) as cluster:
         for member in cluster.nodes:

@@ -9,7 +9,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
-from support import PROGRAM, wait_until
+from support import PROGRAM, free_address, wait_until
 from support.seeds import chosen_seed
 from support.storage import faulty_disk
 
@@ -571,3 +571,17 @@ def test_a_waiting_host_holds_no_write_lock(hosts, spawn):
     assert outsider.do("sql", 1, "BEGIN IMMEDIATE", INSERT) == []
     assert switch(second).sql("app.db", f"{INSERT}; {COUNT}") == ["1"]
     assert isinstance(outsider.do("sql", 1, "COMMIT"), int)
+
+
+@pytest.mark.parametrize("variable", ["DQLITEPY_TLS_CA", "AWS_SHARED_CREDENTIALS_FILE", "HOME"])
+def test_credentials_that_run_would_read_through_its_mount_are_refused(host, variable):
+    keys = host.folder / ".aws/credentials"
+    keys.parent.mkdir()
+    keys.write_text("[default]\naws_access_key_id = id\naws_secret_access_key = key\n")
+    # No request is made, and this port has no server.
+    variables = {"AWS_ENDPOINT_URL": f"http://{free_address()}", "AWS_ACCESS_KEY_ID": "", "AWS_SECRET_ACCESS_KEY": ""}
+    variables[variable] = str(host.folder if variable == "HOME" else keys)
+    options = ["--mount"] if variable == "DQLITEPY_TLS_CA" else ["--mount", "--backup", "s3://backups/shop"]
+    host.start(*options, **variables)
+    wait_until(lambda: not host.alive or " serves " in host.log(), 30, host.log)
+    assert f"the credentials in {keys} must not be in the folder" in host.log()

@@ -11,7 +11,7 @@ use clap::Args;
 use dqlitepy::Node;
 use dqlitepy_backup::clock::Time;
 use dqlitepy_backup::cluster::connection::Connection;
-use dqlitepy_backup::cluster::source::Remote;
+use dqlitepy_backup::cluster::source::{CLAIM_DATABASE, Remote};
 use dqlitepy_backup::continuous::election;
 use dqlitepy_backup::continuous::overview::Overview;
 use dqlitepy_backup::continuous::task::{STOP_WITHIN, Task, watch_age};
@@ -133,6 +133,12 @@ impl NodeOptions {
             .collect()
     }
 
+    /// Returns the files from which the buckets get their keys.
+    pub fn key_files(&self) -> Vec<std::path::PathBuf> {
+        let stores = self.backup.iter().chain(&self.restore_from);
+        stores.flat_map(|name| store::key_files(name)).collect()
+    }
+
     /// Replaces those of `local_paths` for which `other` returns a path.
     pub fn replace_local_paths(&mut self, other: impl Fn(&Path) -> Option<String>) {
         let other = |name: &str| other(name.as_ref()).filter(|_| !name.contains("://"));
@@ -205,13 +211,6 @@ impl NodeBackup {
         })
     }
 
-    /// Makes clients wait if the cluster may have to be restored. Must be called before the node starts.
-    pub(crate) fn hold_clients(&self, node: &Node) -> Result<()> {
-        self.first_start
-            .as_ref()
-            .map_or(Ok(()), |first_start| first_start.hold_clients(node))
-    }
-
     /// Returns a function that writes the backup's metrics, if the node has `--backup`.
     pub(crate) fn metrics(&self) -> impl Fn() -> String + Send + Sync + use<> {
         let metrics = self.job.as_ref().map(|job| Arc::clone(&job.metrics));
@@ -252,8 +251,12 @@ impl NodeBackup {
         self.job.as_deref().filter(|_| self.continues_store)
     }
 
-    /// Waits for the node that this one replaces, and notes the length of the log. The node must not have started.
-    pub(crate) fn before_start(&self, waiting: Waiting<'_>) -> Result<()> {
+    /// Waits for the node that this one replaces, and notes the length of the log. Makes clients wait if the cluster may have to
+    /// be restored, or if their writes may reach no backup. The node must not have started.
+    pub(crate) fn before_start(&self, node: &Node, waiting: Waiting<'_>) -> Result<()> {
+        if self.first_start.is_some() || (self.continuation().is_some() && self.is_alone()) {
+            node.hold_clients(CLAIM_DATABASE)?;
+        }
         if let Some(limit) = self.wait_for_predecessor {
             // A node that joins others would wait for its own cluster's backup.
             let job = self
@@ -307,6 +310,10 @@ impl NodeBackup {
             }
             completed?;
         }
+        // Only a lone node waits for its store.
+        if !self.is_alone() {
+            node.release_clients()?;
+        }
         if let Some(job) = self.job.as_ref().filter(|_| self.continues_store) {
             let checked = if self.is_alone() && !job.expects_successor {
                 successor::refuse_replaced(job, patience, waiting)
@@ -320,6 +327,7 @@ impl NodeBackup {
             }
             claimed?;
         }
+        node.release_clients()?;
         if let Some(job) = self.job.clone() {
             for signal in [SIGINT, SIGTERM] {
                 let registered = signal_hook::flag::register(signal, Arc::clone(&self.has_signal));

@@ -54,7 +54,6 @@ impl<'a> Server<'a> {
         }
         let backup = NodeBackup::prepare(&options.backup, directory, &address, &options.cluster)?;
         let node = Arc::new(create(directory, options, &address)?);
-        backup.hold_clients(&node)?;
         let service = Service::new(&node);
         service.add_metrics(backup.metrics());
         note::publish(&service, options)?;
@@ -127,7 +126,7 @@ impl<'a> Server<'a> {
             notify(&format!("EXTEND_TIMEOUT_USEC={EXTEND_US}\nSTATUS={reason}"));
             !is_stopping()
         };
-        match self.backup.before_start(&waiting) {
+        match self.backup.before_start(&self.node, &waiting) {
             Err(_) if is_stopping() => return Ok(false),
             waited => waited?,
         }

@@ -36,19 +36,25 @@ pub fn databases(store: &dyn Store) -> Result<Vec<String>> {
                 store.name()
             )));
         };
-        let mut parents = vec![top];
-        while let Some(parent) = parents.pop() {
-            for name in store.list(&parent)?.folders {
-                let folder = format!("{parent}/{name}");
-                if name.ends_with(CONTINUED) {
-                    parents.push(folder);
-                } else {
-                    names.extend(database_name(format, &folder));
-                }
+        names.extend(databases_in(store, "", format)?);
+    }
+    Ok(names.into_iter().collect())
+}
+
+/// Returns the names of the databases that have a folder below `prefix`, which is empty or ends with a slash.
+pub(crate) fn databases_in(store: &dyn Store, prefix: &str, format: Format) -> Result<Vec<String>> {
+    let (mut parents, mut names) = (vec![format.folder().to_owned()], Vec::new());
+    while let Some(parent) = parents.pop() {
+        for name in store.list(&format!("{prefix}{parent}"))?.folders {
+            let folder = format!("{parent}/{name}");
+            if name.ends_with(CONTINUED) {
+                parents.push(folder);
+            } else {
+                names.extend(database_name(format, &folder));
             }
         }
     }
-    Ok(names.into_iter().collect())
+    Ok(names)
 }
 
 /// Returns the ids of a database's histories in one version of the format, in the order in which they began.

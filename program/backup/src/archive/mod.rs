@@ -3,6 +3,7 @@
 pub mod catalog;
 pub mod digest;
 pub mod history;
+pub mod losses;
 pub mod rebuild;
 pub mod scope;
 pub mod verify;

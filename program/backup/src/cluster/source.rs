@@ -123,6 +123,12 @@ pub type Take<'a> = &'a mut dyn FnMut(u32, &[u8]) -> Result<()>;
 pub trait Source: Send + Sync {
     fn survey(&self) -> Result<Survey>;
 
+    /// Like `survey`, but opens no database, so it works while a node holds its clients back. The list of databases and the index
+    /// may be outdated.
+    fn glance(&self) -> Result<Survey> {
+        self.survey()
+    }
+
     /// Returns the current leader's address.
     fn leader(&self) -> Result<String>;
 
@@ -230,6 +236,11 @@ impl Remote {
 }
 
 impl Source for Remote {
+    fn glance(&self) -> Result<Survey> {
+        let asked = Moment::now();
+        self.ask(self.leader()?, asked)
+    }
+
     fn survey(&self) -> Result<Survey> {
         let mut memory = self.memory.lock().unwrap_or_else(PoisonError::into_inner);
         self.survey_with(&mut memory)

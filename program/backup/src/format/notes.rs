@@ -33,9 +33,13 @@ pub enum Note {
     Cycles(HistoryId),
     /// The database had no tables when it got its path, so it needs no history.
     Empty,
+    /// The store has had a full copy of the database since its last deletion. It reveals the loss of all histories.
+    Stored,
+    /// A backup has recorded a deletion of the database, so its histories may be removed on purpose.
+    Deleted,
 }
 
-fn folder(database: &str) -> String {
+pub fn folder(database: &str) -> String {
     format!("notes/{}", database_folder(Format::V2, database))
 }
 
@@ -46,13 +50,18 @@ impl Note {
             Self::Kept(id) => format!("{}.kept", id.name()),
             Self::Cycles(id) => format!("{}.cycles", id.name()),
             Self::Empty => "empty".to_owned(),
+            Self::Stored => "stored".to_owned(),
+            Self::Deleted => "deleted".to_owned(),
         };
         format!("{}/{name}", folder(database))
     }
 
     fn parse(name: &str) -> Option<Self> {
-        if name == "empty" {
-            return Some(Self::Empty);
+        match name {
+            "empty" => return Some(Self::Empty),
+            "stored" => return Some(Self::Stored),
+            "deleted" => return Some(Self::Deleted),
+            _ => {}
         }
         if let Some(history) = name.strip_suffix(".kept") {
             return HistoryId::parse(Format::V2, history).map(Self::Kept);
@@ -81,6 +90,8 @@ pub struct Notes {
     pub kept: Vec<HistoryId>,
     pub cycles: Vec<HistoryId>,
     pub was_empty: bool,
+    is_stored: bool,
+    was_deleted: bool,
 }
 
 impl Notes {
@@ -92,9 +103,16 @@ impl Notes {
                 Some(Note::Kept(id)) => notes.kept.push(id),
                 Some(Note::Cycles(id)) => notes.cycles.push(id),
                 Some(Note::Empty) => notes.was_empty = true,
+                Some(Note::Stored) => notes.is_stored = true,
+                Some(Note::Deleted) => notes.was_deleted = true,
                 None => {}
             }
         }
         Ok(notes)
+    }
+
+    /// Returns true if the store should have a backup of the database. Before 0.10, only the end of a history left a note.
+    pub fn expect_backup(&self) -> bool {
+        self.is_stored || !(self.was_deleted || self.ends.is_empty())
     }
 }

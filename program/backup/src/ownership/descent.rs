@@ -14,7 +14,7 @@ use crate::store::Store;
 pub const FOLDER: &str = "v2/.clusters";
 
 /// Names the latest record in `FOLDER`, so that a running backup need not list that to notice it.
-pub(super) const CHANGED: &str = "notes/owners.json";
+pub(crate) const CHANGED: &str = "notes/owners.json";
 
 /// Tells running backups of a new record. After a failure they notice it at their next listing.
 pub(super) fn announce(store: &dyn Store, name: &str) {

@@ -97,7 +97,7 @@ pub fn last_sign(store: &dyn Store, cluster: ClusterId) -> Option<(Time, String)
 }
 
 /// Returns the leader's address and term in the cluster's last heartbeat and at its last single backup. 0.9 records no term.
-pub(super) fn signers(store: &dyn Store, cluster: ClusterId) -> Result<Vec<(String, Option<u64>)>> {
+pub(crate) fn signers(store: &dyn Store, cluster: ClusterId) -> Result<Vec<(String, Option<u64>)>> {
     let mut signers = Vec::new();
     for path in [heartbeat_path(cluster), single_backup_path(cluster)] {
         let sign = read_json(store, &path)?.unwrap_or_default();

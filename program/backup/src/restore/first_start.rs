@@ -1,31 +1,58 @@
-//! Refuses a `--restore-from` that would give an empty service, or would drop writes because an old option was left in place.
+//! Refuses a `--restore-from` that would give an empty or incomplete service, or would drop writes because an old option was left in place.
+
+use std::collections::BTreeSet;
 
 use dqlitepy_base::failure::{Cause, Failure, Result};
+use serde_json::Value;
 
 use super::plan::Plan;
-use crate::archive::catalog::databases;
 use crate::archive::digest;
+use crate::archive::losses::{has_backups, lost};
 use crate::clock::Time;
 use crate::format::names::ClusterId;
-use crate::format::notes::CREATED;
-use crate::ownership::descent::FOLDER;
+use crate::format::notes::{self, CREATED};
+use crate::format::paths::{CATALOG, is_generated};
+use crate::ownership::descent::{CHANGED, FOLDER};
+use crate::ownership::heartbeat::{read_json, signers};
 use crate::ownership::owners::Owners;
 use crate::store::Store;
 
 /// Lets a first deployment start from the store while that has no backup. Returns false, and changes nothing, if it has one.
 pub fn create_store(store: &dyn Store) -> Result<bool> {
-    let is_new = databases(store)?.is_empty();
-    if is_new {
-        store.write(CREATED, &[])?;
+    if has_backups(store)? {
+        return Ok(false);
     }
-    Ok(is_new)
+    for folder in lost(store, |_| true)?.iter().map(|name| notes::folder(name)) {
+        for (name, _) in store.list(&folder)?.files {
+            store.delete(&format!("{folder}/{name}"))?;
+        }
+    }
+    let last_record = read_json(store, CHANGED)?.unwrap_or_default();
+    store.write(CREATED, last_record.to_string().as_bytes())?;
+    Ok(true)
+}
+
+/// Returns true if the store has had no backup since it was created. The mark alone does not tell, because a store may forbid
+/// its deletion, and 0.9 leaves it.
+fn is_unused(store: &dyn Store) -> Result<bool> {
+    if store.read(CREATED)?.is_none() || !lost(store, |_| true)?.is_empty() {
+        return Ok(false);
+    }
+    // Only a backup that records its term leaves a note of each database.
+    let signers = signers(store, Owners::load(store)?.current())?;
+    if !signers.is_empty() && signers.iter().all(|(_, term)| term.is_some()) {
+        return Ok(true);
+    }
+    // Otherwise no cluster may have claimed the store since.
+    let read = |path| read_json(store, path).map(Option::<Value>::unwrap_or_default);
+    Ok(read(CREATED)? == read(CHANGED)?)
 }
 
 /// Fails unless the store has a backup, or has had none since it was created. An owner does not suffice, because its histories
 /// may be lost.
 pub(super) fn require_store(store: &dyn Store) -> Result<()> {
     // The mark vanishes after the first backup has appeared, so it is read first.
-    if store.read(CREATED)?.is_some() || !databases(store)?.is_empty() {
+    if is_unused(store)? || has_backups(store)? {
         return Ok(());
     }
     let checks = match Owners::load(store)?.current().known() {
@@ -43,12 +70,33 @@ pub(super) fn require_store(store: &dyn Store) -> Result<()> {
     Err(Failure::with_cause(Cause::Internal, message))
 }
 
-/// Fails if the plan has found nothing, although the store may have, or may have had, the cluster's backups.
+/// Fails if the store has lost all backups of a database that belongs into `plan`, which is a plan for all databases.
+pub fn require_all(store: &dyn Store, plan: &Plan) -> Result<()> {
+    let planned = plan.choices.iter().map(|it| it.database.as_str());
+    let found = BTreeSet::from_iter(planned.chain(plan.omitted.iter().map(|it| it.database.as_str())));
+    // Retention deletes all histories of a database that `run` has purged, and the notes only afterwards.
+    let has_path = |name: &str| plan.paths.iter().flat_map(|it| it.live.values()).any(|it| it == name);
+    let may_be_purged = |name: &str| found.contains(CATALOG) && is_generated(name) && !has_path(name);
+    let lost = lost(store, |name| !found.contains(name) && !may_be_purged(name))?;
+    let Some(first) = lost.first() else {
+        return Ok(());
+    };
+    let message = format!(
+        "{} has lost all backups of {}. What to do: bring them back into its folder v2, for example from a mirror. To continue \
+         without a database, remove its notes from the store, such as the folder {}",
+        store.name(),
+        lost.join(", "),
+        notes::folder(first)
+    );
+    Err(Failure::with_cause(Cause::NoBackup, message))
+}
+
+/// Fails if the plan lacks a database, or has found nothing although the store may have, or may have had, the cluster's backups.
 pub(super) fn require_content(store: &dyn Store, plan: &Plan) -> Result<()> {
     if !plan.choices.is_empty() || !plan.omitted.is_empty() {
-        return Ok(());
+        return require_all(store, plan);
     }
-    if databases(store)?.is_empty() {
+    if !has_backups(store)? {
         return require_store(store);
     }
     Err(Failure::new(format!(

@@ -16,11 +16,12 @@ use std::time::{Duration, Instant};
 
 use dqlitepy::{Connection as Session, Node, RestoreMode, Role};
 use dqlitepy_base::failure::{Cause, Failure, Result};
+use dqlitepy_common::reserved::CLAIM_SCHEMA;
 use dqlitepy_common::secret::Secret;
 
 use super::plan::Choice;
 use super::{files, first_start, folder, successor};
-use crate::archive::catalog;
+use crate::archive::{catalog, losses};
 use crate::clock::Time;
 use crate::cluster::connection::{Connection, text_rows};
 use crate::cluster::databases;
@@ -140,12 +141,7 @@ impl FirstStart {
         }))
     }
 
-    /// Makes clients wait until `complete` has succeeded. Must be called before the node starts.
-    pub fn hold_clients(&self, node: &Node) -> Result<()> {
-        Ok(node.hold_clients(CLAIM_DATABASE)?)
-    }
-
-    /// Restores the cluster if this member has to, or waits for the member that does. Then it lets the clients in.
+    /// Restores the cluster if this member has to, or waits for the member that does. The node must hold its clients back.
     pub fn complete(self, member: &Member<'_>) -> Result<()> {
         temporary::remove_leftovers(&self.file.with_file_name(".").to_string_lossy());
         let address = &member.connection.addresses;
@@ -178,8 +174,7 @@ impl FirstStart {
                 (Claim::None { is_empty }, _) if member.has_founded || (self.is_resumed && is_empty) => {
                     // If several members try, the first one wins.
                     let sql = format!(
-                        "BEGIN IMMEDIATE; CREATE TABLE IF NOT EXISTS owner AS SELECT {} AS address; \
-                         CREATE TABLE IF NOT EXISTS begun (name TEXT PRIMARY KEY); COMMIT",
+                        "BEGIN IMMEDIATE; CREATE TABLE IF NOT EXISTS owner AS SELECT {} AS address; {CLAIM_SCHEMA}; COMMIT",
                         literal(address)
                     );
                     databases::open(member.connection, CLAIM_DATABASE)?.execute_batch(&sql)?;
@@ -188,7 +183,7 @@ impl FirstStart {
                 (Claim::None { is_empty }, Some(Origin { store, .. })) => {
                     let has_backups = || {
                         first_start::require_store(&**store)?;
-                        Ok(!catalog::databases(&**store)?.is_empty())
+                        losses::has_backups(&**store)
                     };
                     // Without the founder's claim, this member must not serve in place of a store that is missing.
                     let expects_claim = if is_empty { has_backups() } else { Ok(false) };
@@ -209,7 +204,7 @@ impl FirstStart {
             Err(error) if error.kind() != ErrorKind::NotFound => {
                 Err(Failure::new(format!("cannot remove {}: {error}", self.file.display())))
             }
-            _ => Ok(member.node.release_clients()?),
+            _ => Ok(()),
         }
     }
 }

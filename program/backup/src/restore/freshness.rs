@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dqlitepy_base::failure::Result;
+use dqlitepy_base::failure::{Failure, Result};
 
-use super::folder;
 use super::plan::Choice;
+use super::{first_start, folder};
 use crate::archive::digest;
 use crate::clock::{Time, describe};
 use crate::cluster::databases::{Listed, cannot_list};
@@ -83,19 +83,14 @@ pub fn judge(store: &dyn Store, survey: &Survey, warnings: &mut Vec<String>) -> 
     }
     let plan = match folder::outline(store) {
         Ok(plan) => plan,
-        Err(failure) if failure.is_interrupt() => return Err(failure),
-        Err(failure) => {
-            return Ok(Some(Staleness::Unrestorable(format!(
-                "would fail a restore: {failure}"
-            ))));
-        }
+        Err(failure) => return unrestorable(failure),
     };
     // A restore passes over an owner that has stored nothing, but the running cluster lacks its predecessor's data.
     warnings.extend(match plan.source == plan.cluster {
-        true => plan.warning,
+        true => plan.warning.clone(),
         false => roster::not_carried_over(store, &owners, cluster, &owners.without_heir(cluster), digest::of_store),
     });
-    warnings.extend(plan.losses);
+    warnings.extend_from_slice(&plan.losses);
     // The other warning of a choice is about its age, which is judged below.
     warnings.extend(
         plan.choices
@@ -118,10 +113,18 @@ pub fn judge(store: &dyn Store, survey: &Survey, warnings: &mut Vec<String>) -> 
         (!is_current).then(|| format!("got its last state of {name} {}", when(state.confirmed)))
     };
     let mut wanted = listed.values().filter(|it| it.has_tables() && keeps("heartbeat_alone"));
-    let lacking = wanted.find_map(lack);
-    Ok(lacking.map(if is_continuous {
-        Staleness::Behind
-    } else {
-        Staleness::Incomplete
-    }))
+    match wanted.find_map(lack) {
+        Some(text) if is_continuous => Ok(Some(Staleness::Behind(text))),
+        Some(text) => Ok(Some(Staleness::Incomplete(text))),
+        None => first_start::require_all(store, &plan).map_or_else(unrestorable, |()| Ok(None)),
+    }
+}
+
+fn unrestorable(failure: Failure) -> Result<Option<Staleness>> {
+    if failure.is_interrupt() {
+        return Err(failure);
+    }
+    Ok(Some(Staleness::Unrestorable(format!(
+        "would fail a restore: {failure}"
+    ))))
 }

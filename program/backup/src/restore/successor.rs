@@ -98,7 +98,7 @@ pub fn claim(directory: &str, job: &Job, is_alone: bool, patience: Duration, wai
         note => serde_json::from_slice(&note.map_err(failed)?).ok(),
     };
     let look = || -> Result<Standing> {
-        let survey = job.source.survey()?;
+        let survey = job.source.glance()?;
         let verdict = job.claim_store(survey.cluster)?;
         job.log_standing(&verdict);
         if verdict.may_write() {
@@ -147,7 +147,7 @@ pub fn claim(directory: &str, job: &Job, is_alone: bool, patience: Duration, wai
 pub(crate) fn foresee(job: &Job) -> Result<Standing> {
     let store = &*job.target.store;
     let owners = Owners::load(store)?;
-    if owners.writers().contains(&job.source.survey()?.cluster) {
+    if owners.writers().contains(&job.source.glance()?.cluster) {
         return Ok(Standing::Owner);
     }
     let mut claimant = job.claimant();
@@ -184,7 +184,7 @@ pub fn refuse_replaced(job: &Arc<Job>, patience: Duration, waiting: Waiting<'_>)
 }
 
 pub(crate) fn is_replaced(job: &Job) -> Result<bool> {
-    let (store, cluster) = (&*job.target.store, job.source.survey()?.cluster);
+    let (store, cluster) = (&*job.target.store, job.source.glance()?.cluster);
     let owners = Owners::load(store)?;
     Ok(owners.has_displaced(cluster) && owners.has_heir(cluster) && is_final(store, cluster)?)
 }

@@ -14,6 +14,7 @@ use dqlitepy_common::directory;
 
 pub use interface::{Listing, PARALLEL, Store, Upload};
 use name::Location;
+pub use remote::key_files::key_files;
 pub use remote::network::Network;
 pub use remote::{has_other_keys, own_variables};
 

@@ -125,7 +125,9 @@ fn free_purged(store: &dyn Store, succession: &Succession, oldest: &History) -> 
         ids.sort_by_key(|id| newest.newest().is_some_and(|found| found.history.id == *id));
         ids.iter()
             .try_for_each(|id| delete(store, database, *id, &newest.notes))?;
-        store.delete(&Note::Empty.path(database))?;
+        for note in [Note::Empty, Note::Stored, Note::Deleted] {
+            store.delete(&note.path(database))?;
+        }
         count += ids.len();
     }
     Ok(count)

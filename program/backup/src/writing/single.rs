@@ -41,7 +41,8 @@ pub struct Copied {
 
 /// Makes the cluster the store's only owner, whoever owns it now.
 pub fn take_over(job: &Job) -> Result<()> {
-    let survey = job.source.survey()?;
+    // A lone node that was refused its store opens no database until it has the store.
+    let survey = job.source.glance()?;
     let cluster = survey.cluster.known().ok_or_else(|| {
         Failure::new(
             "--take-over needs a cluster with an id, and the leader reports none. What to do: replace the members that run go-dqlite",

@@ -231,6 +231,12 @@ fn has_unrecorded_deletion(
     Ok(inherits && descends)
 }
 
+/// Lets the operator remove the histories of a deleted database. After a failure, a restore asks to remove the notes too.
+fn note_deletion(target: &Target, database: &str) {
+    let _ = Note::Deleted.write(&*target.store, database);
+    let _ = target.store.delete(&Note::Stored.path(database));
+}
+
 /// Returns the step that stores a reading. The encoder fills in the fields that describe the file.
 fn step(number: u64, kind: Kind, reading: &Reading, checksum: u64) -> Step {
     // Times are rounded down, and this one must not be too early.
@@ -288,6 +294,7 @@ impl Writer {
                 target
                     .encoder()?
                     .finish(database, id, step(0, Kind::Deleted, &reading, 0))?;
+                note_deletion(target, database);
             }
             return Ok(Begun::Nothing { was_deleted, index });
         }
@@ -296,7 +303,8 @@ impl Writer {
             Note::Cycles(id).write(&*target.store, database)?;
         }
         let last = encoder.finish(database, id, step(0, Kind::Full, &reading, hashes.checksum()))?;
-        // A store may forbid deletions. After another failure, the next full copy tries again.
+        // A store may forbid replacing and deleting files. After another failure, the next full copy tries again.
+        let _ = Note::Stored.write(&*target.store, database);
         if target.store.read(CREATED).is_ok_and(|mark| mark.is_some()) {
             let _ = target.store.delete(CREATED);
         }
@@ -386,6 +394,7 @@ impl Writer {
         let needs_step = hides_gap || follows_jump || follows_failure || self.has_cycles;
         if reading.is_empty {
             self.store(target.encoder()?, Kind::Deleted, &reading, &[])?;
+            note_deletion(target, &self.database);
             outcome = Outcome::Deleted;
         } else if encoder.is_some() || reading.pages != self.last.pages || needs_step {
             let encoder = encoder.map_or_else(|| target.encoder(), Ok)?;

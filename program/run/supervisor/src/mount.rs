@@ -74,6 +74,21 @@ pub(super) fn go_beneath(options: &mut Run, rule: &mut Rule) -> Result<()> {
             path.display()
         )));
     }
+    // The program inherits these variables, so they cannot lead beneath the mount.
+    let certificates = ["CERT", "KEY", "CA", "CLIENT_CA", "ADMIN_CA", "READER_CA"]
+        .into_iter()
+        .filter_map(|name| env::var_os(format!("DQLITEPY_TLS_{name}")).map(PathBuf::from))
+        // A variable may have the certificate itself.
+        .filter(|it| it.exists());
+    let mut credentials = certificates.chain(backup.key_files());
+    if let Some(path) = credentials.find(|it| detour(it, &rule.root).is_some()) {
+        return Err(Failure::new(format!(
+            "with --mount, the credentials in {} must not be in the folder, because a `run` that is killed while it reads them \
+             would hang. What to do: move the file out of the folder, and name it in its variable, such as DQLITEPY_TLS_CERT or \
+             AWS_SHARED_CREDENTIALS_FILE",
+            path.display()
+        )));
+    }
     // The descriptor stays open for the life of the process.
     let beneath = format!(
         "/proc/self/fd/{}",

@@ -15,6 +15,7 @@ mod aws_keys;
 mod aws_profile;
 mod azure;
 mod google;
+pub(super) mod key_files;
 mod keys;
 pub(super) mod network;
 mod s3;

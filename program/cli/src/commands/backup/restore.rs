@@ -9,6 +9,7 @@ use dqlitepy_backup::cluster::source::{Remote, Source};
 use dqlitepy_backup::format::codec::Identities;
 use dqlitepy_backup::format::names::ClusterId;
 use dqlitepy_backup::restore::files::{Missing, complete};
+use dqlitepy_backup::restore::first_start::require_all;
 use dqlitepy_backup::restore::folder as stored_folder;
 use dqlitepy_backup::restore::plan::{Choice, Plan};
 use dqlitepy_backup::store::{self, Store};
@@ -97,6 +98,9 @@ pub(super) fn restore(options: &Restore) -> Result<i32> {
         options.time,
         options.from_cluster,
     )?;
+    if options.databases.is_empty() {
+        require_all(&*store, &plan)?;
+    }
     let has_catalog = |plan: &Plan| plan.choices.iter().any(|choice| choice.database == CATALOG);
     let mut catalog = None;
     if options.output.is_none() && (plan.paths.is_some() || has_catalog(&plan)) {
