@@ -295,6 +295,7 @@ def test_a_script_that_would_break_an_index_is_refused_with_advice_that_works(be
 SHOP = (
     "CREATE TABLE t(k INTEGER PRIMARY KEY, v COLLATE NOCASE, w); INSERT INTO t VALUES (1, 'a', 1), (2, 'b', 2);"
     "CREATE TABLE keyless(v); INSERT INTO keyless VALUES ('a'), ('b'); CREATE TABLE other(a);"
+    "CREATE TABLE named(a, b); INSERT INTO named VALUES (1, 'b');"
     "CREATE TRIGGER g AFTER DELETE ON t BEGIN SELECT 1; END;"
     "CREATE VIRTUAL TABLE words USING fts5(v); INSERT INTO words VALUES ('a');"
     + "".join(PARTS[name].schema for name in ("counter", "conflict", "search"))
@@ -322,6 +323,12 @@ CONFLICTS = {
     "a later trigger": (UPDATE, "DROP TRIGGER g; CREATE TRIGGER g AFTER DELETE ON t BEGIN SELECT 2; END"),
     "a later column of a deleted row": ("DELETE FROM t WHERE k = 1", "ALTER TABLE t ADD x; UPDATE t SET x = 'later'"),
     "a further trigger": (UPDATE, "CREATE TRIGGER h AFTER UPDATE ON t BEGIN DELETE FROM keyless; END"),
+    "a replaced column": ("DELETE FROM named", "ALTER TABLE named DROP b; ALTER TABLE named ADD note DEFAULT 'later'"),
+    "a replaced trigger of a search index": (
+        "UPDATE notes SET v = 'new' WHERE k = 1",
+        "DROP TRIGGER notes_UPDATE; CREATE TRIGGER notes_UPDATE AFTER UPDATE ON notes BEGIN DELETE FROM keyless; END",
+        "notes",
+    ),
     "a name that is taken": ("CREATE TABLE n(a)", "CREATE TABLE n(b)"),
     "a column that is taken": ("ALTER TABLE t ADD x", "ALTER TABLE t ADD x"),
     "rows that are not unique": ("CREATE UNIQUE INDEX i ON t(w)", "UPDATE t SET w = 1"),

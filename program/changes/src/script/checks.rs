@@ -25,13 +25,18 @@ pub(super) fn has_object(kind: Kind, name: &str, encoding: Encoding) -> String {
     format!("EXISTS ({})", schema_row(kind, name, encoding))
 }
 
-/// Returns a query for the number of the table's columns, and its expected result. Generated columns do not count.
-pub(super) fn column_count(table: &Table, encoding: Encoding) -> (String, usize) {
-    let query = format!(
-        "(SELECT count(*) FROM pragma_table_info({}))",
+/// Returns the condition that the table has its columns, except for the last `missing` ones, and no others. Generated columns do
+/// not count. The names matter, because SQLite takes a quoted name that it does not know for a text.
+pub(super) fn has_columns(table: &Table, missing: usize, encoding: Encoding) -> String {
+    let columns = table.columns.iter().filter(|it| !it.is_generated);
+    let mut names: Vec<String> = columns.map(|it| text(&it.name, encoding)).collect();
+    names.truncate(names.len().saturating_sub(missing));
+    format!(
+        "(SELECT count(*) = {0} AND total(name COLLATE NOCASE IN ({1})) = {0} FROM pragma_table_info({2}))",
+        names.len(),
+        names.join(", "),
         text(&table.name, encoding)
-    );
-    (query, table.columns.iter().filter(|it| !it.is_generated).count())
+    )
 }
 
 /// Returns what has to follow the `condition` of a row, so that the row is found only with these values.
@@ -89,19 +94,20 @@ pub(super) fn before_drop(out: &mut Output<'_>, old: &Database<'_>, object: &Obj
     inner.try_for_each(|table| whole_table(out, old, table))
 }
 
-/// Checks that a table has got no further column, whose values an edit would lose, and no trigger beyond the `running` ones.
-pub(super) fn before_edits(out: &mut Output<'_>, table: &Table, running: usize, encoding: Encoding) -> Result<()> {
-    let (columns, expected) = column_count(table, encoding);
-    out.check(&format!("{columns} = {expected}"))?;
+/// Checks that a table has got no other column, whose values an edit would lose, and no other triggers than the `running` ones.
+pub(super) fn before_edits(out: &mut Output<'_>, old: &Database<'_>, table: &Table, running: &[&Object]) -> Result<()> {
+    let encoding = old.schema.encoding;
+    out.check(&has_columns(table, 0, encoding))?;
+    running.iter().try_for_each(|trigger| before_drop(out, old, trigger))?;
     out.check(&format!(
-        "(SELECT count(*) FROM sqlite_master WHERE type = 'trigger' AND tbl_name = {} COLLATE NOCASE) = {running}",
-        text(&table.name, encoding)
+        "(SELECT count(*) FROM sqlite_master WHERE type = 'trigger' AND tbl_name = {} COLLATE NOCASE) = {}",
+        text(&table.name, encoding),
+        running.len()
     ))
 }
 
 fn whole_table(out: &mut Output<'_>, old: &Database<'_>, table: &Table) -> Result<()> {
-    let (columns, expected) = column_count(table, old.schema.encoding);
-    out.check(&format!("{columns} = {expected}"))?;
+    out.check(&has_columns(table, 0, old.schema.encoding))?;
     all_rows(out, old, table)
 }
 

@@ -192,14 +192,15 @@ impl Script<'_, '_> {
             return self.rows(&TablePair::created(pair.table));
         };
         self.check_definition(name, sql)?;
-        let (columns, count) = checks::column_count(pair.table, self.states.old.schema.encoding);
-        for (before, definition) in (count - added.len()..).zip(added) {
-            self.out.check(&format!("{columns} = {before}"))?;
+        let encoding = self.states.old.schema.encoding;
+        for (missing, definition) in (0..added.len()).rev().zip(added) {
+            self.out
+                .check(&checks::has_columns(pair.table, missing + 1, encoding))?;
             self.out.statement(&format!(
                 "ALTER TABLE {} ADD COLUMN {definition}",
                 quoted_identifier(name)
             ))?;
-            self.out.check(&format!("{columns} = {}", before + 1))?;
+            self.out.check(&checks::has_columns(pair.table, missing, encoding))?;
         }
         self.rows(pair)
     }
@@ -312,7 +313,7 @@ impl Script<'_, '_> {
                 suspended.iter().try_for_each(|trigger| self.suspend(trigger))?;
                 if pair.old.is_some() {
                     let kept = running.iter().filter(|it| !contains(&self.dropped_triggers, &it.name));
-                    checks::before_edits(self.out, table, kept.count(), encoding)?;
+                    checks::before_edits(self.out, &states.old, table, &Vec::from_iter(kept.copied()))?;
                 }
             }
             let [first, second] = Edit::passes(table, &change);
