@@ -536,6 +536,29 @@ def test_a_service_yields_only_to_a_cluster_that_may_be_in_use(size, is_rebuilt)
 
 
 @pytest.mark.usefixtures("isolated")
+@pytest.mark.parametrize(("size", "age"), [(3, 0), (3, 3600), (2, 3600)])
+def test_only_a_young_service_yields_to_members_that_cannot_elect_without_it(size, age):
+    addresses, log = [free_address() for _ in range(size)], Path("new.log")
+    options = ["--cluster", ",".join(addresses), "--voters", "1", "--standbys", "0"]
+    with contextlib.ExitStack() as stack:
+        for number, address in enumerate(addresses):
+            stack.enter_context(running(f"old{number}.log", "serve", f"old{number}", "--address", address, *options))
+        wait_until(lambda: all(" serves " in Path(f"old{it}.log").read_text() for it in range(size)), 30)
+        assert [it["role"] for it in members("old0")] == ["voter", *["spare"] * (size - 1)]
+        wait_until(lambda: addresses[-1] in Path("old1/cluster.yaml").read_text(), 30)
+    with serving("new", addresses[0]) as service:
+        fill("new", "new")
+        founded = Path("new/info.yaml").stat().st_mtime - age
+        os.utime("new/info.yaml", (founded, founded))
+        with running("old1.log", "serve", "old1", *options):
+            wait_until(lambda: TAKEN in log.read_text() or "this node continues" in log.read_text(), 30, log.read_text)
+            if age:
+                assert TAKEN not in log.read_text() and output("new", "app.db", READ) == "new\n"
+            else:
+                assert TAKEN in log.read_text() and service.wait(30) != 0
+
+
+@pytest.mark.usefixtures("isolated")
 @pytest.mark.parametrize("loses_id", [False, True])
 def test_a_node_that_was_forced_once_restarts_without_the_hosts_before_it(loses_id):
     first, second = free_address(), free_address()
@@ -590,8 +613,8 @@ def test_a_copy_of_a_lone_directory_does_not_pass_for_the_original():
                 ["restore", shop, "followed", "--yes"],
             ):
                 done = run(*words)
-                assert done.returncode != 0 and "runs in a copy" in done.stdout + done.stderr, (words, done)
-            wait_until(lambda: "runs in a copy" in log.read_text(), 30, log.read_text)
+                assert done.returncode != 0 and "is a copy of the other" in done.stdout + done.stderr, (words, done)
+            wait_until(lambda: "is a copy of the other" in log.read_text(), 30, log.read_text)
             assert "stray" not in output("copy", "app.db", READ)
 
 
@@ -620,3 +643,15 @@ def test_a_process_that_cannot_read_the_id_refuses_unless_it_has_a_pin():
         pinned = WORKER.replace("timeout_ms=3000", f"cluster_id={own!r}")
         assert "not to the pinned cluster" in said(sys.executable, "-c", pinned, INTERFACES["open"], address)
         assert "stray" not in output("blog", "app.db", READ)
+
+
+@pytest.mark.usefixtures("isolated")
+def test_a_command_with_the_directory_of_a_waiting_node_leads_to_the_absent_host():
+    *present, absent = addresses = [free_address() for _ in range(3)]
+    Path("empty").mkdir()
+    with contextlib.ExitStack() as stack:
+        for name, address in zip(("first", "second"), present, strict=True):
+            stack.enter_context(running(f"{name}.log", "serve", name, "--address", address, "--cluster", ",".join(addresses)))
+            wait_until(lambda name=name: absent in Path(f"{name}.log").read_text(), 30)
+        for directory in ("./first", "./empty", "./second"):
+            assert "its log names" in run("--timeout", "1", directory, "app.db", READ).stderr

@@ -37,7 +37,10 @@ pub fn prepare(cluster: &str, options: &Connect) -> Result<String> {
             "{cluster} is a URL. What to do: write a member's address as host:port, as in its --address"
         )));
     } else if cluster.contains('/') {
-        return Err(Failure::new(format!("there is no file or directory {cluster}")));
+        return Err(Failure::new(format!(
+            "there is no file or directory {cluster}. The first node of a new cluster creates its directory only when all hosts \
+             of its list run; its log names the missing ones"
+        )));
     } else {
         (cluster.to_owned(), None)
     };

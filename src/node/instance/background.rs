@@ -308,7 +308,7 @@ impl Wake for JoinWaker {
 }
 
 fn not_tried() -> Error {
-    Error::new(Kind::NoLeader, "no leader was asked yet")
+    Error::new(Kind::NoLeader, "it is still searching the listed hosts for a leader")
 }
 
 /// Returns true if the error from a join attempt is permanent, so that a retry cannot help.

@@ -3,19 +3,19 @@
 //! That node is either the member, which has lost its disk, or belongs to another project. Nothing tells which, so it neither
 //! joins nor serves. The members cannot stop it: they only tell it, with a CONNECT request, whom to ask.
 //!
-//! One forgotten directory must not stop a service. So a node with data yields only to a cluster that has a leader, or to a pair,
-//! which cannot elect one without this address. A node that was restored from a store yields only to a leader: that cluster
-//! takes writes, and may have lost nothing but this host's disk.
+//! One forgotten directory must not stop a service. So a node with data yields to a cluster without a leader only in its first
+//! minutes, and only if that cluster cannot elect one without this address. A node that was restored from a store yields only to
+//! a leader: that cluster takes writes, and may have lost nothing but this host's disk.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use crate::client::{Connector, Report};
+use crate::client::{Connector, Report, Role};
 use crate::error::{Detail, Error, Result};
 use crate::log;
 use crate::net::Address;
 use crate::node::directory::cluster_identity;
-use crate::node::directory::files::REPLACED;
+use crate::node::directory::files::{INFO, REPLACED};
 use crate::node::instance::Instance;
 use crate::node::instance::address_check::signal;
 use crate::node::membership::split_cluster::list;
@@ -24,6 +24,8 @@ use crate::node::membership::split_cluster::list;
 const WORD: u64 = u64::from_le_bytes(*b"occupied");
 const ANSWER: Duration = Duration::from_secs(1);
 const AGAIN: Duration = Duration::from_secs(2);
+/// After a power failure, the other members may boot this much later than the one that has lost its disk.
+const BOOT: Duration = Duration::from_secs(600);
 
 /// Tells the lone nodes of other clusters among `reports` that they have a member's address. Raft never connects to a spare or
 /// to a foreign node. `told` is the time of the last message.
@@ -53,6 +55,18 @@ fn has_leader(node: &Instance, member: &Report) -> bool {
     leader.and_then(|it| ask(node, it)).is_some_and(|it| it.leads())
 }
 
+/// Returns true if the other voters of `member`'s cluster are no majority.
+fn needs_address(member: &Report, address: &str) -> bool {
+    let voters = || member.members.iter().filter(|it| it.role == Role::Voter);
+    2 * voters().filter(|it| it.address != address).count() <= voters().count()
+}
+
+/// The founding has written the file. An unknown age counts as young.
+fn is_young(node: &Instance) -> bool {
+    let written = node.dir().join(INFO).metadata().and_then(|it| it.modified());
+    !written.is_ok_and(|time| time.elapsed().is_ok_and(|age| age > BOOT))
+}
+
 /// Ends this node's service and fails, if it is such a founder and must yield to the cluster of `peer`. `lone_node` looks after a
 /// node with a list.
 pub(super) fn check(node: &Instance, peer: &str) -> Result<()> {
@@ -72,7 +86,8 @@ pub(super) fn check(node: &Instance, peer: &str) -> Result<()> {
         return Ok(());
     }
     let is_restored = node.config().hold.has_begun();
-    if !is_led && (is_restored || !(status.blank || other.members.len() == 2)) {
+    let may_be_member = status.blank || (needs_address(&other, me) && is_young(node));
+    if !is_led && (is_restored || !may_be_member) {
         if !callbacks.has_warned_of_address.swap(true, Ordering::Relaxed) {
             log::warn(format_args!(
                 "{peer} belongs to another cluster ({}), which lists this node's address {me}; this node continues with its own \
@@ -88,7 +103,8 @@ pub(super) fn check(node: &Instance, peer: &str) -> Result<()> {
         "this node has founded a cluster of its own at {me}, but that is the address of a member of another cluster ({}); it \
          serves no more. What to do: if this host is that member, rename {}, and start it with the setting `cluster` and an empty \
          data directory that has only its *.crt and *.key files, if any. `dqlitepy extract RENAMED FOLDER` saves what was written \
-         here. If it belongs to another project, give it another port, and delete {}",
+         here. If it belongs to another project, give it another port; if that cluster is obsolete, stop its members for \
+         good. In these two cases, delete {}",
         list(&other.members),
         dir.display(),
         dir.join(REPLACED).display()

@@ -176,7 +176,8 @@ pub(crate) fn addresses(path: &Path) -> Result<Vec<String>> {
         .collect();
     if addresses.is_empty() {
         return Err(Error::invalid(format!(
-            "{} names no member of a cluster: a node's data directory or its cluster.yaml is needed",
+            "{} names no member of a cluster: a node's data directory or its cluster.yaml is needed. The first node of a new \
+             cluster writes nothing there until all hosts of its list run; its log names the missing ones",
             path.display()
         )));
     }

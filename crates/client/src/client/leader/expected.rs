@@ -134,7 +134,8 @@ impl Expected {
             return Ok(());
         }
         Err(Error::misuse(format!(
-            "{OTHER_CLUSTER}: it runs in a copy of {}, whose own node is stopped. What to do: name the directory of the running node",
+            "{OTHER_CLUSTER}: it has the ids of {}, whose own node is stopped, so one directory is a copy of the other. What to \
+             do: name the directory of the running node",
             lock.parent().unwrap_or(lock).display()
         )))
     }

@@ -442,7 +442,7 @@ fn question(
         }
         (Some(leader), _) => format!("says {leader} leads"),
         (None, Some(list)) if list.is_empty() => {
-            "knows neither leader nor members, like a node that waits to be added".to_owned()
+            "knows neither leader nor members: it waits to be added, or for a host that its log names".to_owned()
         }
         (None, Some(list)) if !has_vote(list) => "has no vote, and so does not know who leads".to_owned(),
         (None, _) => "knows no leader".to_owned(),
