@@ -59,24 +59,30 @@ pub unsafe extern "C" fn dqlitepy_session_request(
     size: u64,
     result_out: *mut dqlitepy_completion,
 ) -> c_int {
-    let call = || {
+    guard_always_on(
+        session,
         // SAFETY: the caller's promise.
-        let (how, request) = (manner(how)?, unsafe { args::bytes(request, size, "request") }?);
-        if how.action != Action::Rollback {
-            check_memory()?;
-        }
-        let (session, mut failed) = (object::<SharedSession>(session)?, None);
-        let answer = session
-            .numbered
-            .cover(number, || session.request(how, request, &mut failed));
-        match (answer, failed) {
-            (Err(error), Some(at)) => Ok(Outcome::FailedAt(at, error)),
-            (answer, _) => answer.map(Outcome::Answer),
-        }
-    };
-    // SAFETY: the caller's promise.
-    let out = unsafe { args::out(result_out, "result_out") };
-    guard_always_on(session, with(out, |out| complete(out, number, call())))
+        with(unsafe { args::out(result_out, "result_out") }, |out| {
+            // SAFETY: the caller's promise.
+            let request = unsafe { args::bytes(request, size, "request") };
+            complete(out, number, request.and_then(|it| run(session, number, how, it)))
+        }),
+    )
+}
+
+fn run(session: dqlitepy_handle, number: u64, how: c_int, request: &[u8]) -> Result<Outcome> {
+    let how = manner(how)?;
+    if how.action != Action::Rollback {
+        check_memory()?;
+    }
+    let (session, mut failed) = (object::<SharedSession>(session)?, None);
+    let answer = session
+        .numbered
+        .cover(number, || session.request(how, request, &mut failed));
+    match (answer, failed) {
+        (Err(error), Some(at)) => Ok(Outcome::FailedAt(at, error)),
+        (answer, _) => answer.map(Outcome::Answer),
+    }
 }
 
 /// Returns the next rows after an answer whose `handle` was not 0, in the same format.
@@ -96,15 +102,17 @@ pub unsafe extern "C" fn dqlitepy_rows_answer(
     number: u64,
     result_out: *mut dqlitepy_completion,
 ) -> c_int {
-    let call = |out: &mut dqlitepy_completion| {
-        let packed = object::<ResultRows>(rows).and_then(|it| it.session().numbered.cover(number, || it.pack()));
-        let has_more = matches!(packed, Ok((_, true)));
-        complete(out, number, packed.map(|(bytes, _)| Outcome::Answer(bytes.into())))?;
-        out.handle = if has_more { rows } else { 0 };
-        Ok(())
-    };
-    // SAFETY: the caller's promise.
-    guard_always_on(rows, with(unsafe { args::out(result_out, "result_out") }, call))
+    guard_always_on(
+        rows,
+        // SAFETY: the caller's promise.
+        with(unsafe { args::out(result_out, "result_out") }, |out| {
+            let packed = object::<ResultRows>(rows).and_then(|it| it.session().numbered.cover(number, || it.pack()));
+            let has_more = matches!(packed, Ok((_, true)));
+            complete(out, number, packed.map(|(bytes, _)| Outcome::Answer(bytes.into())))?;
+            out.handle = if has_more { rows } else { 0 };
+            Ok(())
+        }),
+    )
 }
 
 /// Cancels the session's calls whose numbers are at most `number`, also those that have not begun.
