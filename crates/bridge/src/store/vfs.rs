@@ -17,6 +17,8 @@ use crate::pages::{PAGE_SIZE, Page};
 
 const WAL_HEADER: i64 = 32;
 const FRAME_HEADER: i64 = 24;
+/// The file control that asks whether a WAL is the page store's. vendor/sqlite-amalgamation/wal_hooks.h has the same number.
+const IS_PRIVATE_WAL: c_int = 0x6471_0001;
 
 unsafe extern "C" {
     /// Returns true if a database's deletion is being committed. Defined in vendor/glue/store/database_deletion.c.
@@ -161,7 +163,7 @@ static WAL: ffi::sqlite3_io_methods = ffi::sqlite3_io_methods {
     xLock: Some(do_nothing_with),
     xUnlock: Some(do_nothing_with),
     xCheckReservedLock: Some(is_reserved),
-    xFileControl: Some(no_control),
+    xFileControl: Some(control_wal),
     xSectorSize: Some(zero),
     xDeviceCharacteristics: Some(characteristics),
     xShmMap: None,
@@ -191,8 +193,13 @@ extern "C" fn write_database(_: Raw, _: *const c_void, _: c_int, _: i64) -> c_in
     or_default(|| ffi::SQLITE_IOERR_WRITE)
 }
 
-extern "C" fn no_control(_: Raw, _: c_int, _: *mut c_void) -> c_int {
-    or_default(|| ffi::SQLITE_NOTFOUND)
+extern "C" fn control_wal(_: Raw, operation: c_int, argument: *mut c_void) -> c_int {
+    if operation != IS_PRIVATE_WAL {
+        return ffi::SQLITE_NOTFOUND;
+    }
+    // SAFETY: this operation comes with a place for the answer.
+    or_default(|| unsafe { *argument.cast::<bool>() = true });
+    ffi::SQLITE_OK
 }
 
 /// Implements `xDeviceCharacteristics`. The flags keep SQLite from padding commits and from syncing the WAL header.
@@ -252,19 +259,14 @@ fn place_in_wal(file: &File, offset: i64) -> Option<(usize, i64)> {
     (offset >= 0).then_some(((offset / FRAME) as usize, offset % FRAME))
 }
 
-/// Implements `xRead` for the WAL. Headers read as zeros, because SQLite needs them only for checksums that are never verified.
+/// Implements `xRead` for the WAL. SQLite reads no headers, because this WAL has no checksums and is never recovered.
 extern "C" fn read_wal(raw: Raw, into: *mut c_void, size: c_int, offset: i64) -> c_int {
     with(raw, |file| {
         // SAFETY: SQLite passes `size` bytes of room.
         let into = unsafe { slice::from_raw_parts_mut(into.cast::<u8>(), size as usize) };
-        match (place_in_wal(file, offset), <&mut Page>::try_from(&mut *into)) {
+        match (place_in_wal(file, offset), <&mut Page>::try_from(into)) {
             (Some((at, FRAME_HEADER)), Ok(page)) => file.read_frame(at, page),
-            (_, Ok(_)) => ffi::SQLITE_IOERR_READ,
-            // The page number 0 in a header that is written back means that the frame keeps its number.
-            _ => {
-                into.fill(0);
-                ffi::SQLITE_OK
-            }
+            _ => ffi::SQLITE_IOERR_READ,
         }
     })
 }

@@ -218,6 +218,14 @@ impl Blocks {
         }
     }
 
+    /// Returns true if a read of this page would not need the disk, unless the page is damaged.
+    pub(super) fn is_cached(&self, entry: &Entry) -> bool {
+        match (&entry.place, &self.file) {
+            (Place::Stored { slot, .. }, Some(file)) => file.pages.get((*slot, entry.sum), |_| ()).is_some(),
+            _ => true,
+        }
+    }
+
     /// Like `read`, but returns false for a damaged page, and neither reports it nor uses a repaired copy.
     pub(super) fn read_original(&self, entry: &Entry, number: u32, into: &mut Page, access: Access) -> Result<bool> {
         let is_right = |page: &Page| node::hash(number, page) == entry.sum;

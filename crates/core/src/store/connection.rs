@@ -25,29 +25,6 @@ pub use pending::BaseState;
 
 const UNKNOWN_ORDER: Fault = Fault::Malformed("the order of SQLite's writes to the WAL");
 
-/// The half of a WAL frame that SQLite has written last. It writes the header first, and from version 3.55 on the page.
-#[derive(Clone, Copy)]
-enum Half {
-    Header {
-        at: usize,
-        number: u32,
-    },
-    /// The page of a new frame. It needs its header next.
-    NewPage {
-        at: usize,
-    },
-    /// A page that has overwritten a frame. It may come without a header.
-    Page {
-        at: usize,
-    },
-}
-
-impl Half {
-    fn needs_other(self) -> bool {
-        !matches!(self, Self::Page { .. })
-    }
-}
-
 pub struct Connection {
     store: Arc<Store>,
     database: Arc<Database>,
@@ -76,9 +53,8 @@ pub struct Connection {
     wal: Written,
     /// The number of frames in `wal` that belong to earlier commits.
     committed_frames: usize,
-    half: Option<Half>,
-    /// The content of `Half::NewPage`. It waits here, because its hash depends on the page number in the header.
-    new_page: Page,
+    /// The index and page number of the WAL frame whose header SQLite has written, until the frame's page follows.
+    header: Option<(usize, u32)>,
     read_ahead: ReadAhead,
     /// Database pages that a client has sent directly, for example to restore a backup. They are committed as they are, without
     /// SQLite writing them.
@@ -119,8 +95,7 @@ impl Connection {
             is_hidden: false,
             wal: Written::default(),
             committed_frames: 0,
-            half: None,
-            new_page: [0; PAGE_SIZE],
+            header: None,
             read_ahead: ReadAhead::default(),
             staged: Written::default(),
             seal: None,
@@ -193,17 +168,23 @@ impl Connection {
         self.is_hidden = is_hidden;
     }
 
-    /// Returns true if page 1 can be read without waiting for the disk. A successful read also caches the page.
+    /// Returns true if SQLite can get page 1 without waiting for the disk or for a repair.
     pub fn has_first_page(&self) -> bool {
-        let (blocks, mut page) = (&self.store.blocks, [0; PAGE_SIZE]);
-        let mut read = |view: &View| view.read(blocks, 1, &mut page, Access::cached(Wait::No)).is_ok();
-        match &self.view {
-            Some(view) => read(view),
-            None => {
-                let view = self.database.inner.lock().view(false);
-                read(&view)
-            }
+        let (blocks, access) = (&self.store.blocks, Access::cached(Wait::No));
+        let is_readable = |view: &View| view.read(blocks, 1, &mut [0; PAGE_SIZE], access).is_ok();
+        if let Some(view) = &self.view {
+            // SQLite keeps the page throughout a transaction, and a rollback gets the copy.
+            return self.first_page.is_some() || is_readable(view);
         }
+        let view = self.database.inner.lock().view(false);
+        // SQLite has this version in its cache, so nothing needs verifying. It reads the page only after it has shrunk that cache.
+        let is_known = self.first_page.is_some() && view.id_and_size() == self.cached;
+        let is_cached = || {
+            view.tree()
+                .find(blocks, 0, 0, access)
+                .is_ok_and(|it| blocks.is_cached(&it))
+        };
+        (is_known && is_cached()) || is_readable(&view)
     }
 
     /// Returns a job that brings the applied version of a page into the cache.
@@ -285,52 +266,28 @@ impl Connection {
         self.wal.items.get(at).map_or(0, |item| item.number)
     }
 
-    /// Writes the header of the WAL frame at index `at`. The page number 0 leaves an existing frame as it is.
+    /// Writes the header of the WAL frame at index `at`. Its page must follow (vendor/sqlite-amalgamation/wal_hooks.h).
     pub fn write_frame_header(&mut self, at: usize, number: u32) -> Result<()> {
-        match self.half.take() {
-            Some(Half::NewPage { at: written }) if written == at && number != 0 => {
-                let spills = self.spills(at - self.committed_frames + 1);
-                self.wal.set(&self.store.blocks, at, number, &self.new_page, spills)
-            }
-            Some(Half::Page { at: written }) if written == at && number != 0 => {
-                let mut page = [0; PAGE_SIZE];
-                self.read_frame(at, &mut page)?;
-                self.write_frame(at, number, &page)
-            }
-            Some(half) if half.needs_other() => Err(UNKNOWN_ORDER),
-            _ if number == 0 => self.wal.items.get(at).map(drop).ok_or(UNKNOWN_ORDER),
-            _ => {
-                self.half = Some(Half::Header { at, number });
-                Ok(())
-            }
+        if self.header.take().is_some() || number == 0 {
+            return Err(UNKNOWN_ORDER);
         }
-    }
-
-    /// Writes the page of the WAL frame at index `at`.
-    pub fn write_frame_page(&mut self, at: usize, page: &Page) -> Result<()> {
-        match self.half.take() {
-            Some(Half::Header { at: written, number }) if written == at => self.write_frame(at, number, page),
-            Some(half) if half.needs_other() => Err(UNKNOWN_ORDER),
-            _ if at == self.wal.items.len() => {
-                self.new_page = *page;
-                self.half = Some(Half::NewPage { at });
-                Ok(())
-            }
-            _ => {
-                self.write_frame(at, self.frame_number(at), page)?;
-                self.half = Some(Half::Page { at });
-                Ok(())
-            }
-        }
+        self.header = Some((at, number));
+        Ok(())
     }
 
     /// Forgets a half-written frame after SQLite was told that its write has failed.
     pub fn cancel_frame(&mut self) {
-        self.half = None;
+        self.header = None;
     }
 
-    /// Writes the WAL frame at index `at`. It must either overwrite an uncommitted frame or append to the WAL.
-    fn write_frame(&mut self, at: usize, number: u32, page: &Page) -> Result<()> {
+    /// Writes the page of the WAL frame at index `at`. It must either overwrite an uncommitted frame or append to the WAL. A page
+    /// without a header keeps the frame's page number.
+    pub fn write_frame_page(&mut self, at: usize, page: &Page) -> Result<()> {
+        let number = match self.header.take() {
+            Some((written, number)) => (written == at).then_some(number),
+            None => self.wal.items.get(at).map(|item| item.number),
+        };
+        let number = number.ok_or(UNKNOWN_ORDER)?;
         if !(self.committed_frames..=self.wal.items.len()).contains(&at) {
             return Err(UNKNOWN_ORDER);
         }
@@ -384,7 +341,7 @@ impl Connection {
     pub fn unlock(&mut self, frames: usize, size: u32, deletes: bool) {
         self.has_write_lock = false;
         self.wal.items.truncate(frames);
-        let is_whole = !self.half.take().is_some_and(Half::needs_other) && self.wal.items.len() == frames;
+        let is_whole = self.header.take().is_none() && self.wal.items.len() == frames;
         if frames > self.committed_frames {
             let pages = is_whole.then(|| self.wal.share_from(self.committed_frames));
             let transaction = pages.unwrap_or(Err(UNKNOWN_ORDER)).and_then(|pages| {

@@ -146,6 +146,36 @@ fn a_large_entry_reuses_the_frames_that_no_reader_holds() {
 }
 
 #[test]
+fn page_1_is_verified_only_for_a_connection_that_will_read_it() {
+    let mut log = Log::new();
+    log.commit(0, &Writes(vec![(1, 2), (2, 5)]));
+    let mut member = member_after(&log, false);
+    let store = Arc::clone(&member.store);
+    let damage = || {
+        let found = store.image()[NAMES[0]].find(&store.blocks, 0, 0, Access::once(Wait::No));
+        match found.unwrap().place {
+            Place::Page(frame) => frame.flip_bit(9000),
+            _ => unreachable!(),
+        }
+    };
+    let (mut reader, mut page) = (Connection::open(&store, NAMES[0]), [0; PAGE_SIZE]);
+    reader.begin_read();
+    reader.read(1, &mut page, Wait::No).unwrap();
+    damage();
+    assert!(reader.has_first_page());
+    reader.end_read();
+    assert!(reader.has_first_page() && !Connection::open(&store, NAMES[0]).has_first_page());
+    reader.begin_read();
+    assert!(reader.read(1, &mut page, Wait::No).is_err());
+    reader.end_read();
+    log.commit(0, &Writes(vec![(1, 3), (3, 5)]));
+    member.apply_up_to(&log, log.last());
+    assert!(reader.has_first_page());
+    damage();
+    assert!(!reader.has_first_page());
+}
+
+#[test]
 fn an_unknown_order_of_wal_writes_commits_nothing() {
     let commits = |writes: &str, frames| {
         let mut connection = Connection::open(&Store::new(None).unwrap(), NAMES[0]);
@@ -158,8 +188,10 @@ fn an_unknown_order_of_wal_writes_commits_nothing() {
         connection.unlock(frames, 2, false);
         written.is_ok() && connection.submit().is_ok()
     };
-    assert!(commits("h0 p0 h1 p1 p0", 2) && commits("p0 h0 p1 h1 p0", 2));
+    assert!(commits("h0 p0 h1 p1 p0", 2));
     for writes in [
+        "p0 h0 p1 h1",
+        "h0 p0 h1 p1 p0 h0",
         "h0 h1 p0 p1",
         "p0 p1 h0 h1",
         "h0 p1",

@@ -20,13 +20,9 @@ pub(super) struct Large {
     pub(super) connection: Option<Connection>,
 }
 
-fn write_frame(connection: &mut Connection, at: usize, number: u32, stamp: Stamp, is_page_first: bool) {
-    for is_page in [is_page_first, !is_page_first] {
-        match is_page {
-            true => connection.write_frame_page(at, &page_of(number, stamp)).unwrap(),
-            false => connection.write_frame_header(at, number).unwrap(),
-        }
-    }
+fn write_frame(connection: &mut Connection, at: usize, number: u32, stamp: Stamp) {
+    connection.write_frame_header(at, number).unwrap();
+    connection.write_frame_page(at, &page_of(number, stamp)).unwrap();
 }
 
 /// Checks that the connection reads the content `before`, and then commits `writes` on it. Chooses at random between writing WAL
@@ -36,7 +32,6 @@ pub(super) fn write(connection: &mut Connection, before: &[Stamp], writes: &Writ
     connection.lock().unwrap();
     check_connection(connection, before).unwrap();
     let (size, is_staged) = (writes.after(before).len() as u32, chance(30));
-    let is_page_first = chance(50);
     connection.read(1, &mut [0; PAGE_SIZE], Wait::Disk).unwrap();
     for (at, (number, stamp)) in writes.0.iter().enumerate().filter(|_| size > 0) {
         match is_staged {
@@ -44,19 +39,12 @@ pub(super) fn write(connection: &mut Connection, before: &[Stamp], writes: &Writ
             false => {
                 // A rollback to a savepoint leaves a frame of another page behind.
                 if chance(10) {
-                    write_frame(connection, at, number + 1, 9, is_page_first);
+                    write_frame(connection, at, number + 1, 9);
                 }
                 let is_overwritten = chance(10);
-                write_frame(
-                    connection,
-                    at,
-                    *number,
-                    stamp + u64::from(is_overwritten),
-                    is_page_first,
-                );
+                write_frame(connection, at, *number, stamp + u64::from(is_overwritten));
                 if is_overwritten {
                     connection.write_frame_page(at, &page_of(*number, *stamp)).unwrap();
-                    connection.write_frame_header(at, 0).unwrap();
                 }
             }
         }
