@@ -14,8 +14,8 @@ pub const LARGEST: usize = 1 + 4 + PAGE_SIZE + 2 + 8;
 
 const WORDS: usize = PAGE_SIZE / 8;
 
-/// Appends the delta of `page`. Without a `base`, it lists the words that are not zero.
-pub fn encode(base: Option<&Page>, page: &Page, out: &mut Vec<u8>) {
+/// Appends the delta of `page`, and returns the page's XXH3 hash. Without a `base`, it lists the words that are not zero.
+pub fn encode(base: Option<&Page>, page: &Page, out: &mut Vec<u8>) -> u64 {
     out.push(base.is_some().into());
     let old = base.unwrap_or(&[0; PAGE_SIZE]).as_chunks::<8>().0;
     let new = page.as_chunks::<8>().0;
@@ -27,7 +27,10 @@ pub fn encode(base: Option<&Page>, page: &Page, out: &mut Vec<u8>) {
         out.extend_from_slice(new[first..end].as_flattened());
     }
     out.extend([0, 0]);
-    out.extend(XxHash3_64::oneshot(page).to_le_bytes());
+    // The hash comes last, so that it shows a bit that has flipped in `page` before or while its words were copied.
+    let hash = XxHash3_64::oneshot(page);
+    out.extend(hash.to_le_bytes());
+    hash
 }
 
 /// Returns the first word from `at` on that differs. The base is seldom in the processor's cache, and with one branch for each cache
@@ -56,6 +59,11 @@ pub fn has_base(from: &[u8]) -> bool {
 /// Takes a delta from `from`, and applies it to `page`, which holds its base. Returns None if the delta is malformed or the
 /// result has another hash. `page` may then hold anything.
 pub fn apply(from: &mut &[u8], page: &mut Page) -> Option<()> {
+    (apply_unverified(from, page)? == XxHash3_64::oneshot(page)).then_some(())
+}
+
+/// Like `apply`, but returns the hash that the delta states. The caller must verify both that hash and `page`.
+pub(crate) fn apply_unverified(from: &mut &[u8], page: &mut Page) -> Option<u64> {
     match from.split_off_first()? {
         0 => page.fill(0),
         1 => {}
@@ -66,7 +74,7 @@ pub fn apply(from: &mut &[u8], page: &mut Page) -> Option<()> {
         page.get_mut(start..start + length)?
             .copy_from_slice(from.split_off(..length)?);
     }
-    (from.split_off(..8)? == XxHash3_64::oneshot(page).to_le_bytes()).then_some(())
+    Some(u64::from_le_bytes(from.split_off(..8)?.try_into().ok()?))
 }
 
 fn words_in_bytes(from: &mut &[u8]) -> Option<usize> {

@@ -101,6 +101,12 @@ pub(super) fn read_command<'a>(command: &'a [u8], mut take: impl FnMut(Receipt<'
     Some(())
 }
 
+/// Returns the number of receipts in `command`, or 0 if it is malformed.
+pub fn count_in(command: &[u8]) -> usize {
+    let mut count = 0;
+    read_command(command, |_| count += 1).map_or(0, |()| count)
+}
+
 /// Returns the bytes after the last database page in a Raft log entry's payload, or None if the payload is malformed. The payload
 /// is parsed from its start, because a search from the end could mistake the content of a page for receipts.
 fn trailer(command: &[u8]) -> Option<&[u8]> {

@@ -10,5 +10,5 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-pub use format::{Receipt, trailer_size, write_trailer};
+pub use format::{Receipt, count_in, trailer_size, write_trailer};
 pub use table::{Outcome, Question, Standing, Table};

@@ -69,8 +69,10 @@ impl<'a> Command<'a> {
         }
     }
 
-    fn hashes(&self) -> u64 {
-        let hashes = self.pages().map(|(number, page)| node::hash(number, page));
+    /// Returns the wrapping sum of the pages' hashes. `known` has the XXH3 hashes of the first pages, or of all.
+    fn hashes(&self, known: &[u64]) -> u64 {
+        let pages = self.pages().enumerate();
+        let hashes = pages.map(|(at, (number, page))| node::hash_given(number, page, known.get(at).copied()));
         hashes.fold(0, u64::wrapping_add)
     }
 
@@ -124,7 +126,13 @@ fn is_sealed(entry: &[u8]) -> bool {
 
 /// Returns false if the log entry has a seal and does not match it.
 pub fn is_intact(entry: &[u8]) -> bool {
-    !is_sealed(entry) || matches!(Command::decode(entry), Ok(Some(command)) if command.verify(command.hashes()).is_ok())
+    is_intact_given(entry, &[])
+}
+
+/// Like `is_intact`, for a caller that has computed the XXH3 hashes of the entry's pages. It judges the pages as they were then.
+pub(crate) fn is_intact_given(entry: &[u8], known: &[u64]) -> bool {
+    let matches = |command: Command<'_>| command.verify(command.hashes(known)).is_ok();
+    !is_sealed(entry) || Command::decode(entry).is_ok_and(|command| command.is_some_and(matches))
 }
 
 /// Seals a new log entry. `original` gets the number of its pages, and returns the sum of the hashes that they had when they were
@@ -134,13 +142,19 @@ pub(super) fn seal(entry: &mut [u8], original: impl FnOnce(usize) -> u64) -> Res
     let hashes = original(command.pages.len());
     // The log verifies each entry that it writes, and stops the node after damage. This earlier check spares the node, but a
     // single page was written only a moment ago, and hashing it once more would slow the most common commit.
-    if command.pages.len() > 1 && hashes != command.hashes() {
+    if command.pages.len() > 1 && hashes != command.hashes(&[]) {
         return Err(damaged_page());
     }
     let seal = command.seal(hashes);
     entry[2..4].copy_from_slice(&SEALED);
     entry[4..8].copy_from_slice(&seal);
     Ok(())
+}
+
+#[cfg(test)]
+pub(crate) fn seal_as_it_is(entry: &mut [u8]) {
+    let hashes = Command::decode(entry).unwrap().unwrap().hashes(&[]);
+    seal(entry, |_| hashes).unwrap();
 }
 
 impl Transaction {

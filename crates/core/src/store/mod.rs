@@ -63,6 +63,9 @@ pub use apply::{Committed, Limit};
 pub use catalog::Summary;
 pub use checkpoint::FORMAT as CHECKPOINT_FORMAT;
 pub use command::is_intact;
+pub(crate) use command::is_intact_given;
+#[cfg(test)]
+pub(crate) use command::seal_as_it_is;
 pub use conditions::{Fences, Reservation};
 pub use connection::{BaseState, Connection};
 pub use damage::PageId;

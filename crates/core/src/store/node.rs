@@ -46,16 +46,25 @@ pub(super) enum Place {
 
 /// Returns a page's hash. It is 0 for a page of zeros, so that a hole and a page that was written with zeros are equal.
 pub(super) fn hash(number: u32, page: &Page) -> u64 {
+    hash_given(number, page, None)
+}
+
+/// Like `hash`, but does not hash the page again if its XXH3 hash is `known`.
+pub(super) fn hash_given(number: u32, page: &Page, known: Option<u64>) -> u64 {
     let (words, _) = page.as_chunks::<16>();
     match words.iter().all(|word| *word == [0; 16]) {
         true => 0,
-        false => checksum(number.into(), page).max(1),
+        false => mix(number.into(), known.unwrap_or_else(|| XxHash3_64::oneshot(page))).max(1),
     }
 }
 
 /// Returns the XXH3 hash of `bytes`, mixed with `seed`. This is 10% faster than passing the seed to XXH3.
 pub(super) fn checksum(seed: u64, bytes: &[u8]) -> u64 {
-    let mixed = (XxHash3_64::oneshot(bytes) ^ seed).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    mix(seed, XxHash3_64::oneshot(bytes))
+}
+
+fn mix(seed: u64, hash: u64) -> u64 {
+    let mixed = (hash ^ seed).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     (mixed ^ mixed >> 32).wrapping_mul(0xd6e8_feb8_6659_fd93)
 }
 

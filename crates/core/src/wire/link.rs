@@ -182,6 +182,11 @@ fn check_command(bytes: &[u8]) -> Result {
     }
 }
 
+/// Returns true if a command is a shared entry. Only the transactions of clients with receipts can be counted.
+pub(crate) fn is_shared(command: &[u8]) -> bool {
+    crate::receipts::count_in(command) > 1
+}
+
 /// The pages of a log entry.
 #[derive(Default)]
 struct Frames<'a> {

@@ -13,7 +13,7 @@ use lz4_flex::block::decompress_into;
 use super::crc::checksum;
 use super::disk::SEGMENT_SIZE;
 use super::entries::{self, COMMAND, FIRST_BATCH, FORMAT, LogEntry, PACKED, PACKED_FORMAT, word};
-use crate::pages::{PAGE_SIZE, Page, new_page};
+use crate::pages::{PAGE_SIZE, Page, delta, new_page};
 use crate::wire::link::slots::{self, SLOTS};
 pub(super) use packer::Packer;
 
@@ -51,8 +51,14 @@ impl Decoder {
         Some(())
     }
 
-    /// Passes the original bytes to `emit` in pieces. After `Failure::NoMemory` the decoder is unchanged.
-    fn decode(&mut self, packed: &[u8], mut emit: impl FnMut(&[u8]) -> Option<()>) -> Result<(), Failure> {
+    /// Passes the original bytes to `emit` in pieces. `apply` does the job of `delta::apply`. After `Failure::NoMemory` the decoder
+    /// is unchanged.
+    fn decode(
+        &mut self,
+        packed: &[u8],
+        apply: impl FnMut(&mut &[u8], &mut Page) -> Option<()>,
+        mut emit: impl FnMut(&[u8]) -> Option<()>,
+    ) -> Result<(), Failure> {
         let (size, block) = parts(packed)
             .filter(|(size, _)| self.has_room(*size))
             .ok_or(Failure::Malformed)?;
@@ -70,7 +76,7 @@ impl Decoder {
         }
         self.decoded += size;
         let (mut from, mut left) = (&self.buffer[..length], size);
-        slots::take_entry(&mut from, &mut self.slots, |piece| {
+        slots::take_entry(&mut from, &mut self.slots, apply, |piece| {
             left = left.checked_sub(piece.len())?;
             emit(piece)
         })
@@ -134,7 +140,7 @@ pub(super) fn unpack(segment: &[u8]) -> io::Result<(Vec<u8>, usize)> {
                 Some(())
             };
             let kind = match entry.kind {
-                PACKED => decoder.decode(entry.data, append).map(|()| COMMAND),
+                PACKED => decoder.decode(entry.data, delta::apply, append).map(|()| COMMAND),
                 kind => append(entry.data).map(|()| kind).ok_or(Failure::Malformed),
             };
             let (header, data) = plain[start..].split_at_mut(from - start);

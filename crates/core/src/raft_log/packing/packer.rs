@@ -5,22 +5,25 @@
 use lz4_flex::block::{compress_into, get_maximum_output_size};
 
 use super::{Decoder, Failure, SIZES, room_in};
-use crate::pages::{PAGE_SIZE, delta};
+use crate::pages::{PAGE_SIZE, Page, delta};
 use crate::raft_log::crc::checksum;
 use crate::raft_log::entries::{self, COMMAND, FLIPPED, LogEntry, PACKED};
-use crate::store::is_intact;
+use crate::store::{is_intact, is_intact_given};
 use crate::variation::keeps;
+use crate::wire::link::is_shared;
 use crate::wire::link::slots::{self, Keys, SLOTS};
 
 const MISPACKED: &str = "a packed log entry does not unpack to its original, and was not stored; start the node again with \
                          packed_log off, check this machine's memory, and please report this";
 /// Larger buffers are freed after their batch.
 const KEPT_BUFFER: usize = 512 << 10;
+/// Deltas up to this size are not compressed. They are mostly cell pointers, of which LZ4 saves a tenth, and a write takes whole blocks.
+const SHORT_DELTAS: usize = PAGE_SIZE / 2;
 
 /// Recognizes bulk writes. Their pages are new, so packing them would add half to their processor time, and save little.
 #[derive(Default)]
 struct Bulk {
-    /// The large commands since the last one that had short deltas, modulo `ROUND`.
+    /// The large commands since the last one that was worth packing, modulo `ROUND`.
     count: usize,
 }
 
@@ -42,8 +45,13 @@ impl Bulk {
         size > Self::LARGE && before >= Self::TRIED
     }
 
-    fn note_deltas(&mut self, size: usize, deltas: usize) {
-        if size > Self::LARGE && deltas <= size / 2 {
+    /// Notes the sizes of a command's deltas before and after compression.
+    fn note_sizes(&mut self, command: &[u8], deltas: usize, compressed: usize) {
+        let size = command.len();
+        // Shared entries change scattered pages of indexes, which the slots lack at the beginning of each segment. Unlike the
+        // pages of new rows, those are partly empty and compress quickly.
+        let has_index_pages = || deltas <= size / 8 * 7 && compressed <= size / 2 && is_shared(command);
+        if size > Self::LARGE && (deltas <= size / 2 || has_index_pages()) {
             self.count = 0;
         }
     }
@@ -54,6 +62,8 @@ pub(in crate::raft_log) struct Packer {
     bulk: Bulk,
     keys: Keys,
     deltas: Vec<u8>,
+    /// The XXH3 hashes of the pages in `deltas`.
+    hashes: Vec<u64>,
     decoder: Decoder,
 }
 
@@ -98,11 +108,16 @@ impl Packer {
             && let Some(size) = self.pack(data, into)
         {
             let (sum, mut rest) = (checksum(&into[..size], sum), data);
+            // The encoder has hashed each page, and the seal vouches for those hashes. A decoded page that equals its original
+            // therefore has the hash that its delta states.
+            let mut hashes = self.hashes.iter();
+            let apply = |from: &mut &[u8], page: &mut Page| {
+                (delta::apply_unverified(from, page)? == *hashes.next()?).then_some(())
+            };
             let compare = |piece: &[u8]| (rest.split_off(..piece.len())? == piece).then_some(());
-            match self.decoder.decode(&into[..size], compare) {
+            match self.decoder.decode(&into[..size], apply, compare) {
                 Err(Failure::NoMemory) => {}
-                _ if !is_intact(data) => return Err(FLIPPED),
-                Ok(()) if rest.is_empty() => {
+                Ok(()) if rest.is_empty() && is_intact_given(data, &self.hashes) => {
                     return Ok((
                         LogEntry {
                             term,
@@ -112,7 +127,7 @@ impl Packer {
                         sum,
                     ));
                 }
-                _ => return Err(MISPACKED),
+                _ => return Err(if is_intact(data) { MISPACKED } else { FLIPPED }),
             }
         }
         self.keys.truncate(self.decoder.slots.len());
@@ -133,6 +148,8 @@ impl Packer {
         self.deltas
             .try_reserve_exact(slots::largest_encoding(command.len()))
             .ok()?;
+        self.hashes.clear();
+        self.hashes.try_reserve(command.len() / PAGE_SIZE).ok()?;
         // The decoder has not seen this entry yet, so a slot that the entry has used is outdated.
         let mut is_outdated = [false; SLOTS];
         slots::put_entry(command, &mut self.deltas, |key, page, out| {
@@ -140,16 +157,77 @@ impl Packer {
             let base = self.decoder.slots.get(at).filter(|_| is_known && !is_outdated[at]);
             is_outdated[at] = keeps("skip_outdated_slot");
             out.push(at as u8);
-            delta::encode(base.map(|base| &**base), page, out);
+            self.hashes.push(delta::encode(base.map(|base| &**base), page, out));
             Some(())
         })?;
-        self.bulk.note_deltas(command.len(), self.deltas.len());
         let block = room_in(&mut self.decoder.buffer, get_maximum_output_size(self.deltas.len()))?;
-        let length = compress_into(&self.deltas, block).ok()?;
+        let length = match self.deltas.len() <= SHORT_DELTAS {
+            true => put_literals(&self.deltas, block),
+            false => compress_into(&self.deltas, block).ok()?,
+        };
+        self.bulk.note_sizes(command, self.deltas.len(), length);
         let packed = into.get_mut(..SIZES + length.next_multiple_of(8))?;
         packed[..SIZES].copy_from_slice(&(command.len() as u64 | (length as u64) << 32).to_le_bytes());
         packed[SIZES..][..length].copy_from_slice(&block[..length]);
         packed[SIZES + length..].fill(0);
         Some(packed.len())
+    }
+}
+
+/// Writes an LZ4 block that holds `bytes` uncompressed, and returns its size. `block` has room for the longest compressed one.
+fn put_literals(bytes: &[u8], block: &mut [u8]) -> usize {
+    /// The largest length that fits into the first byte. Further bytes add to it, up to the first one below 255.
+    const IN_TOKEN: usize = 15;
+    block[0] = (bytes.len().min(IN_TOKEN) as u8) << 4;
+    let mut start = 1;
+    if let Some(more) = bytes.len().checked_sub(IN_TOKEN) {
+        start = 2 + more / 255;
+        block[1..start - 1].fill(255);
+        block[start - 1] = (more % 255) as u8;
+    }
+    block[start..][..bytes.len()].copy_from_slice(bytes);
+    start + bytes.len()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft_log::packing::fuzz::command;
+
+    #[test]
+    fn literals_of_each_length_are_an_lz4_block() {
+        let bytes = Vec::from_iter((0..SHORT_DELTAS).map(|at| at as u8));
+        for size in 1..=SHORT_DELTAS {
+            let (mut block, mut back) = (vec![0; get_maximum_output_size(size)], vec![0; size]);
+            let length = put_literals(&bytes[..size], &mut block);
+            assert_eq!(
+                lz4_flex::block::decompress_into(&block[..length], &mut back).unwrap(),
+                size
+            );
+            assert_eq!(back, bytes[..size]);
+        }
+    }
+
+    #[test]
+    fn no_flipped_bit_of_a_sealed_command_is_stored() {
+        let mut pages = [(2, [7; PAGE_SIZE]), (3, [0; PAGE_SIZE]), (4, [0; PAGE_SIZE])];
+        pages[2].1[0] = 1;
+        let mut sealed = command("a", &pages);
+        crate::store::seal_as_it_is(&mut sealed);
+        let store = |packer: &mut Packer, data: &[u8]| {
+            let (term, kind, mut into) = (1, COMMAND, vec![0; data.len()]);
+            packer
+                .store(LogEntry { term, kind, data }, &mut into, 0)
+                .map(|it| it.0.kind)
+        };
+        // Bytes 2 and 3 say that there is a seal. The others of the first word belong to it, or to the command's type.
+        let head = sealed.len() - pages.len() * PAGE_SIZE;
+        for at in (4..head).chain((head..sealed.len()).step_by(128)) {
+            let (mut packer, mut flipped) = (Packer::default(), sealed.clone());
+            flipped[at] ^= 1;
+            assert_eq!(store(&mut Packer::default(), &flipped), Err(FLIPPED), "byte {at}");
+            assert_eq!(store(&mut packer, &sealed), Ok(PACKED));
+            assert_eq!(store(&mut packer, &flipped), Err(FLIPPED), "byte {at}");
+        }
     }
 }

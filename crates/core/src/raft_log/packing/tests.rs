@@ -57,6 +57,27 @@ fn bulk_writes_stay_plain_until_their_pages_repeat() {
 }
 
 #[test]
+fn shared_entries_are_packed_unless_their_pages_are_new_or_incompressible() {
+    let packed = |known: u64, writers: u64, page: fn(u64) -> Page| {
+        let write = |at: u64| {
+            let numbers = (2..2 + known).chain(100 * at + known..100 * at + 20);
+            let mut entry = command("a", &Vec::from_iter(numbers.map(|it| (it, page(it)))));
+            entry.extend([*b"rcpt", (writers as u32).to_le_bytes()].as_flattened());
+            (1..=writers).for_each(|writer| entry.extend([writer, 1, 0, 0, 0].map(u64::to_le_bytes).as_flattened()));
+            entry
+        };
+        packed_sizes(&Vec::from_iter((1..=10).map(write)))
+            .iter()
+            .flatten()
+            .count()
+    };
+    let even = |_| [7; PAGE_SIZE];
+    assert_eq!(packed(4, 4, even), 10);
+    assert_eq!([packed(4, 1, even), packed(2, 4, even)], [2, 2]);
+    assert!(packed(4, 4, noise) <= 2);
+}
+
+#[test]
 fn a_command_that_contradicts_its_seal_is_refused() {
     for mut entry in [
         command("a", &[(2, [7; PAGE_SIZE])]),

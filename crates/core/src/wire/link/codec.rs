@@ -105,7 +105,7 @@ impl Codec {
         let count = Cursor::at(message, 4 * 8).u32("the number of entries").ok()? as usize;
         let from = &mut message.get(6 * 8 + 16 * count..)?;
         for _ in 0..count {
-            slots::take_entry(from, slots, |piece| {
+            slots::take_entry(from, slots, delta::apply, |piece| {
                 entries.split_off_mut(..piece.len())?.copy_from_slice(piece);
                 Some(())
             })?;

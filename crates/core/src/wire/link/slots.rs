@@ -76,11 +76,12 @@ pub(crate) fn put_entry(
     Some(())
 }
 
-/// Takes an entry from `from`, and passes its bytes to `emit` in pieces. Returns None if it is malformed, a page has the wrong
-/// hash, or there is no memory for a further slot. The slots may then hold anything.
+/// Takes an entry from `from`, and passes its bytes to `emit` in pieces. `apply` does the job of `delta::apply`. Returns None if
+/// the entry is malformed, a page has the wrong hash, or there is no memory for a further slot. The slots may then hold anything.
 pub(crate) fn take_entry(
     from: &mut &[u8],
     slots: &mut Vec<Box<Page>>,
+    mut apply: impl FnMut(&mut &[u8], &mut Page) -> Option<()>,
     mut emit: impl FnMut(&[u8]) -> Option<()>,
 ) -> Option<()> {
     let [before, pages, after] = [length(from)?, length(from)?, length(from)?];
@@ -88,7 +89,7 @@ pub(crate) fn take_entry(
     for _ in 0..pages {
         let at = usize::from(*from.split_off_first()?);
         let page = slot(slots, at)?;
-        delta::apply(from, page)?;
+        apply(from, page)?;
         emit(page)?;
     }
     emit(from.split_off(..after)?)
