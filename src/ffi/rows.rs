@@ -343,9 +343,9 @@ pub extern "C" fn dqlitepy_rows_buffer(rows: dqlitepy_handle) -> c_int {
 
 /// Closes a query's rows, even if some are unread. Borrowed values become invalid.
 ///
-/// The remaining rows are read and discarded if there are only a few, if the statement writes, or if closing the connection would
-/// lose the session's transaction, temporary tables or settings. Otherwise the connection is closed, and the session opens a new
-/// one when it needs it.
+/// A statement that writes runs to its end. A read is stopped: its transaction stays open, and errors in its unread rows are not
+/// reported. A leader of go-dqlite cannot stop a read, so its rows are discarded as they arrive, or the session connects again if
+/// it loses nothing by that.
 ///
 /// @param rows the rows, which are closed whatever is returned
 /// @note Blocks for the session's timeout at most.

@@ -546,6 +546,7 @@ pub extern "C" fn dqlitepy_session_set_max_result(session: dqlitepy_handle, byte
 
 /// Lets dqlitepy_session_prepare return a SELECT without asking a leader on another host, which saves a round trip.
 ///
+/// Inside a transaction, the same holds for INSERT, UPDATE and DELETE without RETURNING, wherever the leader is.
 /// The statement's first run then reports the errors in its text. This suits drivers that prepare and run in one call.
 ///
 /// @param session the session

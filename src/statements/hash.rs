@@ -19,12 +19,12 @@ fn add(hash: u64, bytes: &[u8]) -> u64 {
 }
 
 /// Hashes the exact text.
-pub(super) fn exact(sql: &[u8]) -> u32 {
+pub(crate) fn exact(sql: &[u8]) -> u32 {
     add(0, sql) as u32
 }
 
 /// Hashes a statement with only the types of its literals. Statements with the same hash usually take equally long.
-pub(super) fn kind(sql: &[u8]) -> u32 {
+pub(crate) fn kind(sql: &[u8]) -> u32 {
     // The tokens before the first digit or string need not be scanned, unless a name in quotes may contain that byte.
     let mut at = match sql.iter().position(|&byte| byte.is_ascii_digit() || byte == b'\'') {
         Some(at) if sql[..at].iter().any(|byte| matches!(byte, b'"' | b'`' | b'[')) => 0,

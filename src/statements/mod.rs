@@ -21,7 +21,7 @@ pub(crate) mod authorizer;
 pub(crate) mod cache;
 pub(crate) mod complexity;
 pub(crate) mod functions;
-mod hash;
+pub(crate) mod hash;
 pub(crate) mod nested_writes;
 pub(crate) mod resets;
 pub(crate) mod restriction;

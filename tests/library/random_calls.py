@@ -7,6 +7,7 @@ SEEDS = int(os.environ.get("REPLAY_SEEDS", "8"))
 SCHEMA = "CREATE TABLE t(id INTEGER PRIMARY KEY, k UNIQUE, v); CREATE TABLE log(id INTEGER PRIMARY KEY)"
 TABLES = ("SELECT * FROM t ORDER BY id", "SELECT * FROM log")
 ALL = 10_000
+MANY = "WITH RECURSIVE s(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM s LIMIT 7000)"
 # The first row fills a message. The others exceed a socket's buffers, so the leader keeps sending.
 FLOOD = "SELECT zeroblob(column1) AS flood FROM (VALUES (1e5), (12e6), (12e6), (12e6), (12e6))"
 
@@ -25,6 +26,7 @@ def random_call(dice):
             ("execute", "DELETE FROM t WHERE k % 7 = ? RETURNING id, v", (key % 7,), dice.choice([1, ALL])),
             ("execute", "SELECT * FROM t WHERE k < ? ORDER BY id", (key,), ALL),
             ("execute", "SELECT id, v, zeroblob(30000) FROM t ORDER BY id LIMIT 9", (), dice.choice([1, 4, ALL])),
+            ("execute", f"{MANY} SELECT n, (SELECT count(*) FROM log) FROM s", (), dice.choice([1, 1, 40, 3000, ALL])),
             ("execute", "SELECT absent FROM t", (), ALL),
             ("execute", savepoint, (), 0),
             ("execute", savepoint, (), 0),

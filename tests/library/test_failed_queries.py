@@ -4,7 +4,7 @@ import pytest
 from support.interpreters import run_python
 
 PROGRAM = """
-import itertools, resource, sys
+import itertools, resource, sys, time
 from ctypes import byref
 import libdqlitepy as db
 from libdqlitepy._library import Handle, check, lib
@@ -15,6 +15,15 @@ QUERY += "SELECT a, i, CASE i WHEN {0} THEN length(randomblob(990000000 + i)) EN
 def run(sql):
     return lib.dqlitepy_session_exec(connection._session, sql, len(sql), None, None)
 
+def closed_late(name):
+    # The node computes the second part ahead, unless it has seen the same text abandoned.
+    return QUERY.format(3000) + f" AS {name}"
+
+def wait_for_failure():
+    with db.Client([node.address]) as client:
+        while any(it.state in ("running", "sending") for it in client.sessions().sessions):
+            time.sleep(0.01)
+
 with db.Node(*sys.argv[1:3]) as node:
     connection = db.connect(node, autocommit=True, replay=sys.argv[3] == "True")
     check(run(b"CREATE TABLE t (a); CREATE TEMP TABLE kept (a)"))
@@ -22,10 +31,13 @@ with db.Node(*sys.argv[1:3]) as node:
     resource.setrlimit(resource.RLIMIT_AS, (limit, limit))
     for count, begin, use in itertools.product([30_000, 2], [b"BEGIN", b"SAVEPOINT a"], ["close", "buffer", "leave"]):
         check(run(begin + b"; INSERT INTO t VALUES (1)"))
-        statement, rows = connection._prepare(QUERY.format(count)), Handle()
+        sql = closed_late(f"n{len(begin)}") if (count, use) == (30_000, "close") else QUERY.format(count)
+        statement, rows = connection._prepare(sql), Handle()
         code = lib.dqlitepy_statement_run(Handle(statement.handle), byref(rows))
         assert bool(code) == (count == 2)
         if not code:
+            if use == "close":
+                wait_for_failure()
             assert run(b"SELECT 1") if use == "leave" else getattr(lib, f"dqlitepy_rows_{use}")(rows)
         codes = {run(b"INSERT INTO t VALUES (2)"), run(b"COMMIT")}
         lib.dqlitepy_rows_close(rows)
@@ -38,7 +50,9 @@ with db.Node(*sys.argv[1:3]) as node:
     def work(it):
         print("one attempt")
         it.execute("INSERT INTO t VALUES (1)")
-        it.execute(QUERY.format(30_000)).fetchone()
+        cursor = it.execute(closed_late("last"))
+        wait_for_failure()
+        del cursor
 
     try:
         connection.run_transaction(work)

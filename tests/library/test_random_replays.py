@@ -1,8 +1,8 @@
 """Runs random transactions with replay and on plain SQLite, while connections and leaders are lost.
 
 Sometimes another writer gets between a loss and its replay. The model then repeats the transaction itself: the session must fail
-if and only if a result differs, the transaction has read the database's version, or it had the write lock and the other writer
-has changed something. A transaction that an operator has ended must fail too. Every other error is needless, and fails the test.
+if and only if a received row differs, the transaction has read the database's version, or it had the write lock and the other
+writer has changed something. One that an operator has ended must fail too. Every other error is needless, and fails the test.
 """
 
 import asyncio
@@ -11,7 +11,7 @@ import random
 import sqlite3
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 
 import libdqlitepy
 import pytest
@@ -103,7 +103,10 @@ class Pair:
         self.model.execute(write)
         has_changed = rows != self.model.execute(TABLES[0]).fetchall()
         self.changes += has_changed
-        is_same = all(expect(self.model, *call) == seen for call, seen in self.calls)
+        results = [(call[3], expect(self.model, *call), seen) for call, seen in self.calls]
+        is_same = all(now == seen for _, now, seen in results)
+        # Whether a change in the unread rows of a closed cursor counts depends on how many of them had arrived.
+        may_be_same = all(now == seen or (wanted and now[:wanted] == seen[:wanted]) for wanted, now, seen in results)
         # The proxy's thread reads the version while the session is in a call.
         reads_version = key % 10 == 0
         self.saw_version |= reads_version
@@ -127,8 +130,16 @@ class Pair:
         if is_same and not self.saw_version and not (had_lock and has_changed):
             await self.run("execute", "SELECT 'lost'", (), ALL)
             return "survived"
+        if may_be_same and not self.saw_version and not had_lock:
+            with suppress(libdqlitepy.TransactionLostError):
+                await self.fetch("SELECT 'lost'")
+                self.calls = [(call, now) for (call, _), (_, now, _) in zip(self.calls, results, strict=True)]
+                return "survived"
+            await self.check_lost()
+            return "differed"
         fate = "differed" if not is_same else "saw version" if self.saw_version else "overtaken"
         reason = "version" if self.saw_version else "another writer" if is_same else "another result|UNIQUE"
+        reason += "|another writer" * bool(may_be_same and not self.saw_version)
         with pytest.raises(libdqlitepy.TransactionLostError, match=reason):
             await self.fetch("SELECT 'lost'")
         assert proxy.fault is None, "the transaction was lost before the other writer's turn"

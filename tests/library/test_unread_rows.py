@@ -34,6 +34,10 @@ def test_statements_between_unread_rows(scene):
             fails, total = dice.random() < 0.4, model.execute(TOTAL).fetchone()[0]
             read = f"SELECT n + ({TOTAL}), zeroblob(40000), json(iif(n = 9 AND {fails}, '[', 1)) FROM s"
             unread.append((scenes.open_rows(session, scenes.NUMBERS + read), total, fails))
+            # SQLite does not report an error in rows that nobody reads.
+            if dice.random() < 0.3:
+                assert lib.dqlitepy_rows_close(unread.pop()[0]) == 0
+                fails = False
             controls = ["COMMIT", "ROLLBACK", "ROLLBACK TO s"] if model.in_transaction else ["SAVEPOINT s"]
             sql = dice.choice([dice.choice(controls), f"INSERT INTO mark VALUES ({number})"])
             runs = not fails or sql.startswith("ROLLBACK")

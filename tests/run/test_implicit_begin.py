@@ -105,8 +105,8 @@ def test_the_round_trips_of_a_resolved_conflict(scene):
     scene.connect("conflict", replay=True)
     scene.far(f"{INSERT}; db.commit(); db.execute('BEGIN DEFERRED'); db.execute('SELECT a FROM t WHERE a = 0').fetchall()")
     scene.near("db.execute('INSERT INTO t VALUES (-1)')")
-    # The write and the probe after its error; on the new connection OPEN, BEGIN, the read, PREPARE, the write and COMMIT.
-    assert (scene.round_trips(f"{INSERT}; db.commit()", writes=2), scene.committed()) == (8, 3)
+    # The write and the probe after its error; on the new connection OPEN, BEGIN, the read, the write and COMMIT.
+    assert (scene.round_trips(f"{INSERT}; db.commit()", writes=2), scene.committed()) == (7, 3)
 
 
 def test_begin_takes_no_round_trip_in_a_task(scene):

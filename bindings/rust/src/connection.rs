@@ -189,8 +189,8 @@ impl Connection {
         check(unsafe { ffi::dqlitepy_session_set_busy_timeout(self.session, milliseconds(timeout)) })
     }
 
-    /// Saves a round trip for each new SELECT with parameters if the leader is on another host. [`prepare`](Self::prepare) then
-    /// leaves the errors in its text to the first query. Since 0.4.
+    /// Saves a round trip for each new SELECT with parameters if the leader is on another host, and for each new write inside a
+    /// transaction. [`prepare`](Self::prepare) then leaves the errors in the text to the first run. Since 0.4.
     pub fn set_deferred_prepare(&self, is_deferred: bool) -> Result<()> {
         // SAFETY: the function takes any numbers.
         check(unsafe { ffi::dqlitepy_session_set_deferred_prepare(self.session, is_deferred.into()) })

@@ -238,6 +238,10 @@ impl<C: Copy> Record<C> {
         self.entries.last().map(|last| last.seen).unwrap_or_default()
     }
 
+    pub fn last_call(&mut self) -> Option<&mut C> {
+        self.entries.last_mut().map(|last| &mut last.call)
+    }
+
     /// Updates the digest of the last call, whose rows arrive after it has returned.
     pub fn amend(&mut self, seen: Digest) {
         if let Some(last) = self.entries.last_mut() {

@@ -8,7 +8,7 @@ use dqlitepy_session_rules::policy::Tries;
 use crate::client::WakeSlot;
 use crate::db::handles::rows::{ResultRows, start};
 use crate::db::handles::session::SharedSession;
-use crate::db::session::bulk::Sets;
+use crate::db::session::bulk::{self, Sets};
 use crate::db::session::connection::statements::numbers;
 use crate::db::session::{Changes, Keep, Session};
 use crate::db::sql::value::check_count;
@@ -166,10 +166,14 @@ pub(crate) fn exec_batch(
     sets: &[Vec<Owned>],
     begin: Option<&str>,
 ) -> Result<i64> {
+    let statement = sql.get();
     if sets.is_empty() {
+        // No run will report an error in a text whose check was deferred.
+        if bulk::fits(&statement) {
+            session.call_sql(sql.text(), |core, deadline| core.compile(&statement, deadline))?;
+        }
         return begin_unless_open(session, begin).map(|()| 0);
     }
-    let statement = sql.get();
     if statement.controls_transaction() || statement.kind == Sql::Read {
         return Err(Error::misuse(
             "a batch runs statements that change rows, and this one does not",

@@ -97,8 +97,4 @@ impl Feed {
     pub(super) fn fail_with(&self, end: impl FnOnce() -> Error) {
         self.backlog.lock().end.get_or_insert_with(|| Err(end()));
     }
-
-    pub(super) fn has_ended(&self) -> bool {
-        self.backlog.lock().end.is_some()
-    }
 }

@@ -11,13 +11,13 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::db::handles::feed::Feed;
 use crate::db::handles::session::SharedSession;
+use crate::db::session::connection::rows::LATE;
 use crate::db::session::failure::{self, Failed, may_change};
 use crate::db::session::part::Part;
 use crate::db::session::{Changes, Keep};
 use crate::db::sql::value::TOO_BIG;
 use crate::db::sql::{Kind as Sql, OwnedStatement, statements};
 use crate::error::{Error, Kind, Result};
-use crate::limits;
 use crate::memory;
 use crate::metrics::Count;
 use crate::wire::{Malformed, Params, Value};
@@ -25,7 +25,8 @@ use crate::wire::{Malformed, Params, Value};
 const SQLITE_ERROR: i32 = 1;
 const UNCOUNTED: &str = "the statement has run, but its changes were not counted: that needs dqlitepy_statement_run, and with \
                          RETURNING a leader that runs libdqlitepy";
-const LATE: &str = "the rest of the rows did not come before the deadline";
+/// A result counts as abandoned if it is closed with so many bytes of unread rows. Fewer cost less than stopping it.
+const ABANDONED: usize = 2 << 10;
 
 /// A callback that receives (row, column, value) for each fetched value. Rows count from 0 in each `fetch` call.
 pub(crate) type TakeValue<'a> = &'a mut dyn FnMut(usize, usize, Value<'_>);
@@ -74,6 +75,10 @@ struct Stream {
     closing: bool,
     /// The number of returned rows that are not yet added to the metrics.
     read: u64,
+    /// For a read, the level of its first part, until `FirstParts` has learned from it.
+    first_part: Option<u8>,
+    /// Whether the reader has gone beyond the first part.
+    has_continued: bool,
 }
 
 fn next_number() -> u64 {
@@ -92,10 +97,11 @@ pub(crate) fn start(
     let number = next_number();
     let mut part = Part::empty();
     let mut write = None;
+    let first_part = (sql.get().kind == Sql::Read).then(|| session.first_parts.level(sql.text()));
     let feed = session.call_sql(sql.text(), |core, deadline| {
         let (statement, params) = (sql.get(), Params::new(values));
         core.after_begin(begin, &statement, params, deadline, |core| {
-            core.start(&statement, params, keep, &mut part, deadline)
+            core.start(&statement, params, keep, first_part.unwrap_or(0), &mut part, deadline)
         })?;
         write = core.select_wrote.then(|| Arc::new(sql.to_write()));
         let feed = (!part.is_last()).then(|| Arc::new(Feed::new(Arc::clone(write.as_ref().unwrap_or(&sql)))));
@@ -105,6 +111,8 @@ pub(crate) fn start(
         number,
         session: Arc::clone(session),
         stream: Mutex::new(Stream {
+            first_part: first_part.filter(|_| write.is_none()),
+            has_continued: false,
             sql: write.or(Some(sql)),
             size: part.size() as u64,
             has_succeeded: part.is_last(),
@@ -153,6 +161,8 @@ impl ResultRows {
                 feed: None,
                 failed: None,
                 size: 0,
+                first_part: None,
+                has_continued: false,
                 closing: false,
                 read: 0,
             }),
@@ -311,8 +321,7 @@ impl ResultRows {
         })
     }
 
-    /// Closes the result, even if rows are unread. A statement that writes still runs to its end. A read-only statement is
-    /// abandoned if many rows remain.
+    /// Closes the result, even if rows are unread. A statement that writes still runs to its end. A read is stopped.
     pub(crate) fn close(&self) -> Result<()> {
         self.closing.store(true, Ordering::Release);
         if let Some(mut stream) = self.stream.try_lock() {
@@ -379,6 +388,7 @@ impl Stream {
         let Some(feed) = &self.feed else {
             return Ok(false);
         };
+        self.has_continued = true;
         if let Err(error) = feed.next(&mut self.part, |part| {
             session.next_rows(&feed.sql.get(), part, deadline)
         }) {
@@ -444,34 +454,26 @@ impl Stream {
 
     fn close(&mut self, session: &SharedSession) -> Result<()> {
         self.count(session);
+        if let (Some(level), Some(sql)) = (self.first_part.take(), &self.sql) {
+            let was_abandoned = self.feed.is_some() || self.part.unread() >= ABANDONED;
+            session
+                .first_parts
+                .learn(sql.text(), level, self.has_continued, was_abandoned);
+        }
         let Some(feed) = self.feed.clone() else {
             return Ok(());
         };
-        let sql = &feed.sql;
+        let statement = feed.sql.get();
+        if !may_change(&statement) {
+            self.feed = None;
+            return feed.end_with(|| session.stop_rows(&statement)).unwrap_or(Ok(()));
+        }
         self.closing = true;
-        // Whatever else the connection holds would be lost with it.
-        let keep = may_change(&sql.get()) || !(feed.has_ended() || session.may_drop());
-        if !keep && !feed.has_ended() {
-            session.forget_read();
-        }
         let deadline = session.deadline();
-        let drain_until = deadline.min(Instant::now() + limits::DRAIN_TIME);
-        let mut read = 0;
-        while (keep && Instant::now() < deadline) || (read < limits::DRAIN_BYTES && Instant::now() < drain_until) {
-            match self.advance(session, deadline) {
-                Err(error) if keep => return Err(error),
-                // Nobody asks any more what became of a read.
-                Ok(false) | Err(_) => return Ok(()),
-                Ok(true) => {}
+        while self.advance(session, deadline)? {
+            if self.feed.is_some() && Instant::now() >= deadline {
+                return Err(self.fail(session, failure::overdue(&statement, LATE)));
             }
-            read += self.part.size();
-        }
-        if keep && self.feed.is_some() {
-            let late = failure::overdue(&sql.get(), LATE);
-            return Err(self.fail(session, late));
-        }
-        if self.feed.take().is_some() {
-            feed.end_with(|| session.drop_rows());
         }
         Ok(())
     }

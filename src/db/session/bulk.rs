@@ -21,7 +21,11 @@ const CODE_BITS: u32 = 32;
 
 /// Returns true if the statement may be sent together with others in one (bulk) request.
 pub(crate) fn fits(statement: &Statement<'_>) -> bool {
-    matches!(statement.kind, Sql::Insert | Sql::Change) && !statement.rows && statement.text.len() <= limits::BULK_BYTES
+    changes_rows(statement) && !statement.rows
+}
+
+fn changes_rows(statement: &Statement<'_>) -> bool {
+    matches!(statement.kind, Sql::Insert | Sql::Change) && statement.text.len() <= limits::BULK_BYTES
 }
 
 fn size_of_set(set: &[Value<'_>]) -> usize {
@@ -47,8 +51,9 @@ impl<'a> Sets<'a> {
         (0..self.width).map(move |at| (self.value)(set, at))
     }
 
+    /// A batch discards the rows of RETURNING, as the leader does for EXEC.
     pub(super) fn suit_bulk(self, statement: &Statement<'_>) -> bool {
-        self.count > 1 && self.width > 0 && fits(statement)
+        self.count > 1 && self.width > 0 && changes_rows(statement)
     }
 
     /// Fills `values` for the request that begins with the set `next`, and returns the number of its sets.

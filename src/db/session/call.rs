@@ -19,6 +19,8 @@ pub(in crate::db) enum Call<'a> {
     /// Runs the statement, and receives its first message of rows.
     Query(Params<'a>, Keep, Receiver<'a>),
     NextRows(Receiver<'a>),
+    /// Ends a read before its last row. True: closing the connection would lose nothing.
+    StopRows(bool),
     /// Runs the statement once for each set.
     Batch(Sets<'a>),
     /// Runs the statement and some of these further ones, and counts those that succeed.
@@ -49,7 +51,7 @@ impl Call<'_> {
 
     /// Returns true if the call continues the statement of the previous one.
     pub(super) fn continues(&self) -> bool {
-        matches!(self, Self::NextRows(_))
+        matches!(self, Self::NextRows(_) | Self::StopRows(_))
     }
 
     /// Returns true if the caller has received rows of the statement.
@@ -60,7 +62,7 @@ impl Call<'_> {
     /// Returns the category under which the metrics count the call.
     pub(super) fn category(&self, statement: &Statement<'_>) -> Option<metrics::Call> {
         Some(match self {
-            Self::NextRows(_) | Self::Describe(_) => return None,
+            Self::NextRows(_) | Self::StopRows(_) | Self::Describe(_) => return None,
             Self::Prepare(_) => metrics::Call::Prepare,
             _ if statement.controls_transaction() => metrics::Call::Transaction,
             _ if matches!(statement.kind, Sql::Read) => metrics::Call::Read,

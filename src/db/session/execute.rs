@@ -338,11 +338,13 @@ impl Session {
             .settings
             .replacement(statement, || self.state.data_version_offset(self.leader.number));
         let replaced = text.as_deref().map(|text| statement.with_text(text));
+        let max_size = self.settings.max_result;
         let (statement, on) = (replaced.as_ref().unwrap_or(statement), self.connection());
         match call {
             Call::Exec(params) => return on.exec(statement, *params, deadline),
             Call::Query(params, keep, receiver) => return on.query(statement, *params, *keep, receiver, deadline),
             Call::NextRows(receiver) => on.next_rows(statement, receiver, deadline)?,
+            Call::StopRows(may_close) => on.stop_rows(statement, *may_close, max_size, deadline)?,
             Call::Batch(sets) => return on.exec_sets(statement, *sets, deadline),
             Call::Script(others, done) => return on.exec_script(statement, others, done, deadline),
             Call::Chained(params, later) => {

@@ -17,6 +17,7 @@ pub(super) mod connection;
 mod empty;
 mod execute;
 pub(super) mod foreign_keys;
+pub(super) mod handover;
 pub(super) mod local_reads;
 mod lost_leaders;
 mod managed;
@@ -196,7 +197,7 @@ impl Session {
         self.target.connector.metrics()
     }
 
-    pub(super) fn wake(&self) -> &WakeSlot {
+    pub(super) fn wake(&self) -> &Arc<WakeSlot> {
         &self.target.wake
     }
 
@@ -507,18 +508,50 @@ impl Session {
     }
 
     /// Runs a statement, and receives its first message of rows into `part`. Until the last one has arrived, the session takes only
-    /// `next_rows`, `abort_rows` and `drop_rows`.
+    /// `next_rows`, `stop_rows`, `abort_rows` and `drop_rows`. `first_part` is for `Conn::shorten_first_part`.
     pub(super) fn start(
         &mut self,
         statement: &Statement<'_>,
         params: Params<'_>,
         keep: Keep,
+        first_part: u8,
         part: &mut Part,
         deadline: Instant,
     ) -> Result<()> {
-        let keep = if self.skips_prepare(statement) { Keep::No } else { keep };
-        let mut call = Call::Query(params, keep, Receiver::part(part, self.settings.max_result));
+        let is_text = statement.kind == Sql::Read && self.skips_prepare(statement);
+        let mut receiver = Receiver::part(part, self.settings.max_result);
+        receiver.first_part = first_part;
+        let mut call = Call::Query(params, if is_text { Keep::No } else { keep }, receiver);
         self.execute(statement, &mut call, deadline).map(drop)
+    }
+
+    /// Returns true if the node waits behind the short first part of the result that `start` has begun.
+    pub(super) fn is_paused(&mut self) -> bool {
+        self.connection().is_paused()
+    }
+
+    /// Ends the read that `start` has begun. Fails only if that loses a transaction or the connection's state: as in SQLite, an error
+    /// in rows that nobody reads does not count.
+    pub(super) fn stop_rows(&mut self, statement: &Statement<'_>, deadline: Instant) -> Result<()> {
+        let (was_in_transaction, was_inside) = (self.in_transaction(), self.connection().is_inside());
+        if !was_in_transaction {
+            // A replay would wait for a leader only to discard the rows.
+            self.replay.stop_recording();
+        }
+        let may_close = !was_in_transaction && !self.is_tainted();
+        let stopped = self.run(statement, &mut Call::StopRows(may_close), Instant::now(), deadline);
+        let is_intact = self.connection().is_open() && self.connection().is_inside() == was_inside;
+        match stopped {
+            Err(error) if !may_close && !is_intact => {
+                self.replay.stop_recording();
+                self.metrics().error(&error);
+                Err(error)
+            }
+            _ => {
+                self.replay.note_stopped_rows();
+                Ok(())
+            }
+        }
     }
 
     /// Receives the next message of the result that `start` has begun.
@@ -570,6 +603,11 @@ impl Session {
         if self.skips_prepare(statement) {
             return Ok(parameters(statement.text).len() as u64);
         }
+        self.compile(statement, deadline)
+    }
+
+    /// Like `prepare`, but never leaves that to the statement's first run.
+    pub(super) fn compile(&mut self, statement: &Statement<'_>, deadline: Instant) -> Result<u64> {
         let mut count = 0;
         self.execute(statement, &mut Call::Prepare(&mut count), deadline)?;
         Ok(count)
@@ -577,9 +615,13 @@ impl Session {
 
     /// Returns true if the statement travels as text with its values, which saves the round trip of PREPARE.
     fn skips_prepare(&self, statement: &Statement<'_>) -> bool {
+        let gains = || match statement.kind {
+            Sql::Read => self.leader.saves_round_trips(),
+            // Outside a transaction, a wrong text has to fail before the driver's BEGIN.
+            _ => bulk::fits(statement) && self.is_inside() && self.leader.keeps_receipts(),
+        };
         self.settings.defers_prepare
-            && statement.kind == Sql::Read
-            && self.leader.saves_round_trips()
+            && gains()
             // `parameters` does not count the placeholders that begin with this sign.
             && !statement.text.contains('#')
     }

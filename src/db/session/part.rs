@@ -132,6 +132,11 @@ impl Part {
         self.body.as_slice().len()
     }
 
+    /// Returns the bytes of the rows that have not been read.
+    pub(crate) fn unread(&self) -> usize {
+        self.size().saturating_sub(self.next)
+    }
+
     /// Moves to the next row in the buffered message of the query result. Returns false if that message has no more rows.
     pub(crate) fn next_row(&mut self) -> Result<bool, Malformed> {
         self.row.clear();

@@ -167,6 +167,7 @@ impl Session {
                 statement,
                 *params,
                 if counts { Keep::AndCount } else { Keep::Yes },
+                0,
                 &mut part,
                 deadline,
             )?;

@@ -262,15 +262,29 @@ impl Stream {
             return Ok(Self::new(socket.into(), false));
         }
         let dial = || dial_hosts(address, &hosts, deadline).map_err(|failed| failed.error);
-        let mut stream = Self::new(dial()?.into(), true);
-        if let Some(tls) = tls {
-            let shaken = shake_hands(&Below(&stream, deadline), tls, &address.host());
-            match shaken.map_err(|error| error.at(format!("connecting to {address}")))? {
-                Some(session) => stream.secure = Some(Box::new(Secure::new(session))),
-                None => return Ok(Self::new(dial()?.into(), true)),
-            }
+        match Self::new(dial()?.into(), true).secured(address, tls, deadline)? {
+            Some(stream) => Ok(stream),
+            None => Ok(Self::new(dial()?.into(), true)),
         }
-        Ok(stream)
+    }
+
+    /// Like `connect`, for a process that shares the node through its directory. Prefers the node's socket for workers.
+    pub fn connect_as_worker(address: &Address, tls: Option<&Tls>, deadline: Instant) -> Result<Self> {
+        if let Some(socket) = neighbour::connect_as_worker(&address.to_string())
+            && let Some(stream) = Self::new(socket.into(), false).secured(address, tls, deadline)?
+        {
+            return Ok(stream);
+        }
+        Self::connect(address, tls, deadline)
+    }
+
+    /// Performs the TLS handshake if `tls` is given. Returns None if the node has no TLS, and `tls` allows a new connection without.
+    fn secured(mut self, address: &Address, tls: Option<&Tls>, deadline: Instant) -> Result<Option<Self>> {
+        let Some(tls) = tls else { return Ok(Some(self)) };
+        let shaken = shake_hands(&Below(&self, deadline), tls, &address.host());
+        let session = shaken.map_err(|error| error.at(format!("connecting to {address}")))?;
+        self.secure = session.map(|session| Box::new(Secure::new(session)));
+        Ok(self.secure.is_some().then_some(self))
     }
 
     /// Wraps a blocking Unix socket, such as a connection to the dqlite engine in this process.
@@ -307,6 +321,10 @@ impl Stream {
         let socket = SockRef::from(&self.shared.socket);
         let [own, peer] = [socket.local_addr(), socket.peer_addr()].map(|end| Some(end.ok()?.as_socket()?.ip()));
         !self.tcp || peer.is_some_and(|peer| peer.is_loopback() || Some(peer) == own)
+    }
+
+    pub(crate) fn is_tcp(&self) -> bool {
+        self.tcp
     }
 
     pub(crate) fn has_shortcut(&self) -> bool {

@@ -53,7 +53,7 @@ pub use params::Params;
 pub use profile::{LeaderPriority, Profile};
 pub use refused::Refused;
 pub use release::{Compatibility, Release};
-pub use request::{When, encode_empty, encode_failure, encode_metrics};
+pub use request::{When, encode_empty, encode_failure, encode_metrics, encode_more};
 pub use response::{Response, Role, Update, Writer};
 pub use rows::{End, Rows};
 pub use sessions::{Follower, Process, SESSION_ENDED, SessionInfo, State, host_mark};
@@ -100,6 +100,11 @@ impl Header {
             kind,
             schema,
         }
+    }
+
+    /// Returns true if the header is that of a FAILURE after which the transaction is known to be open.
+    pub fn keeps_transaction(bytes: &[u8; HEADER_LEN]) -> bool {
+        matches!(*bytes, [.., response::FAILURE, _, flags, _] if flags & 1 != 0)
     }
 
     /// Length of the body in bytes.

@@ -32,6 +32,7 @@ const NODE_ID: u64 = 1 << 26;
 const UNCHECKED: u64 = 1 << 33;
 const SINCE_0_9: u64 = 1 << 36;
 const COMPATIBILITY: u64 = 1 << 37;
+const STOPS_READS: u64 = 1 << 38;
 /// Features that every compatible node has. Clients of 0.9 test them one by one, so every profile has to announce them.
 const FEATURES: u64 = 16 | 32 | 64 | 4096 | 1 << 18 | 7 << 20 | 1 << 25 | 1 << 27 | 1 << 30;
 
@@ -72,6 +73,8 @@ pub struct Profile {
     /// The node's own id, by which a client recognizes it behind a forwarded port.
     pub node_id: Option<u64>,
     pub compatibility: Compatibility,
+    /// The node ends a read at INTERRUPT, and can begin a result with a short part. [protocol 7.1]
+    pub stops_reads: bool,
 }
 
 impl Profile {
@@ -147,6 +150,7 @@ impl Profile {
             (self.accepts_plain, PLAIN),
             (true, FEATURES | SINCE_0_9 | COMPATIBILITY),
             (self.node_id.is_some(), NODE_ID),
+            (self.stops_reads, STOPS_READS),
         ];
         put_u64(flags.iter().filter(|(set, _)| *set).map(|(_, bit)| bit).sum(), out);
         put_u64(self.certificate_expiry.unwrap_or(0), out);
@@ -188,6 +192,7 @@ impl Profile {
             is_unchecked: flags & UNCHECKED != 0,
             certificate_expiry: (flags & TLS != 0).then_some(expiry),
             accepts_plain: flags & PLAIN != 0,
+            stops_reads: flags & STOPS_READS != 0,
             leader_priority: match flags & (PREFERRED | URGENT) {
                 0 => LeaderPriority::Normal,
                 PREFERRED => LeaderPriority::Preferred,

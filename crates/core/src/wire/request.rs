@@ -136,6 +136,15 @@ impl<'a> Request<'a> {
     }
 }
 
+/// Appends MORE, which asks for the rows behind a short first part. It belongs to its query, so it has no answer and no number of its
+/// own, and is refused anywhere else. [protocol 7.1]
+pub fn encode_more(out: &mut Vec<u8>) {
+    const MORE: u8 = 216;
+    let start = begin(MORE, 0, out);
+    put_u64(0, out);
+    finish(start, out);
+}
+
 /// Appends an EMPTY response. The `listener` module uses it to answer a request without involving dqlite's C code.
 pub fn encode_empty(out: &mut Vec<u8>) {
     let start = begin(EMPTY, 0, out);

@@ -32,6 +32,9 @@ const COUNTED: u64 = 1 << 33;
 /// A column's declared type, table and origin.
 type Description<'a> = [Option<&'a [u8]>; 3];
 
+/// The pieces of a first message, and the column count and other pieces of a second.
+type Halves<'a> = ([&'a [u8]; 2], [u8; 8], [&'a [u8]; 2]);
+
 /// A cursor over the rows and values in one ROWS message. Values are decoded lazily. Only the list of column names is allocated.
 ///
 /// After a decoding error, every later read fails.
@@ -114,6 +117,20 @@ impl<'a> Rows<'a> {
     /// Returns true if `body` is the last ROWS message of its result, without decoding the rows.
     pub fn is_last(body: &[u8]) -> bool {
         body.ends_with(&COMPLETE.to_le_bytes())
+    }
+
+    /// Returns the pieces of the two messages that a node would have sent instead of this one, if the first had `size` bytes. Returns
+    /// None if this message is that short itself. [protocol 7.1]
+    pub fn split(&self, size: usize) -> Option<Halves<'a>> {
+        const UNFINISHED: &[u8] = &MORE.to_le_bytes();
+        let (first, rest) = self.body.split_at_checked(size.checked_sub(8)?)?;
+        let names_end = if self.described_at != 0 {
+            self.described_at
+        } else {
+            self.position()
+        };
+        let names = first.get(8..names_end).filter(|_| rest != UNFINISHED)?;
+        Some(([first, UNFINISHED], (self.columns as u64).to_le_bytes(), [names, rest]))
     }
 
     /// Returns the whole message body. [`Self::position`] is an offset into it.

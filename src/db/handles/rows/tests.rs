@@ -102,15 +102,23 @@ fn closing_rows_in_the_middle_frees_the_session() {
         .unwrap();
     drop(rows);
     assert_eq!(one(&session, "SELECT count(*) FROM t"), 20_001);
-    // An endless one in a transaction ends at the deadline, and the transaction with it.
+    // An endless read leaves its transaction open.
     session.begin(Mode::Deferred).unwrap();
-    session.set_timeout(1500).unwrap();
-    let rows = session.query(endless).unwrap();
-    let error = rows.close().unwrap_err();
-    assert_eq!(error.kind(), Kind::TransactionLost, "{error}");
-    session.set_timeout(0).unwrap();
-    session.rollback().unwrap();
+    session.query(endless).unwrap().close().unwrap();
+    session.commit().unwrap();
     assert_eq!(one(&session, "SELECT 1"), 1);
+}
+
+#[test]
+fn a_short_first_part_does_not_make_a_small_result_occupy_its_session() {
+    let fixture = Fixture::new("short");
+    let (session, sql) = (fixture.session(), format!("{MANY} LIMIT 500"));
+    session.query(&sql).unwrap().close().unwrap();
+    let rows = session.query(&sql).unwrap();
+    assert!(rows.look(|part| Ok(part.size())).unwrap() < 500);
+    session.state().unwrap();
+    (1..=500).for_each(|number| assert_eq!(integer(&rows), number));
+    assert_eq!(rows.step().unwrap(), Next::Done);
 }
 
 #[test]

@@ -46,8 +46,16 @@ impl SharedSession {
         error
     }
 
-    /// Closes the connection of a query that was abandoned with too many unread rows to drain.
-    pub(in crate::db::handles) fn drop_rows(&self) {
+    /// Ends that result, which only reads, before its last row.
+    pub(in crate::db::handles) fn stop_rows(&self, statement: &Statement<'_>) -> Result<()> {
+        let mut core = self.core.lock();
+        let stopped = core.stop_rows(statement, self.deadline());
+        self.end_streaming(&mut core);
+        stopped
+    }
+
+    /// Closes the connection of that result.
+    fn drop_rows(&self) {
         let mut core = self.core.lock();
         core.drop_rows();
         self.end_streaming(&mut core);
@@ -65,7 +73,13 @@ impl SharedSession {
         self.streaming.load(Ordering::Acquire) != 0
     }
 
-    pub(super) fn check_free(&self) -> Result<()> {
+    /// A result that fits into a usual first part never keeps a call out, so the rows behind a short one are received first.
+    pub(super) fn check_free(&self, deadline: Instant) -> Result<()> {
+        let feed = self.feed.lock().clone();
+        if let Some(feed) = feed.filter(|_| self.core.try_lock().is_some_and(|mut core| core.is_paused())) {
+            // The reader gets the error.
+            let _ = feed.keep_rest(0, deadline, |part| self.next_rows(&feed.sql.get(), part, deadline));
+        }
         if self.is_streaming() {
             return Err(Error::misuse(format!(
                 "the session on {:?} is still sending rows: read them to their end or close them first, or use another \
@@ -115,19 +129,6 @@ impl SharedSession {
         let _feed = self.feed.lock();
         if self.streaming.load(Ordering::Acquire) == rows {
             self.wake.interrupt();
-        }
-    }
-
-    /// Returns true if dropping the connection loses no transaction and no connection state.
-    pub(in crate::db::handles) fn may_drop(&self) -> bool {
-        !self.in_transaction.load(Ordering::Acquire) && !self.core.lock().is_tainted()
-    }
-
-    /// Prevents the replay of a read that is being closed, which would wait for a leader only to discard the rows.
-    pub(in crate::db::handles) fn forget_read(&self) {
-        let mut core = self.core.lock();
-        if !core.in_transaction() {
-            core.replay.stop_recording();
         }
     }
 }

@@ -101,10 +101,12 @@ impl Connection {
         let First { statement, params, .. } = *first;
         let request = match (&statement.kind, self.live.cache.get(statement.text)) {
             (Sql::Savepoint(_), _) => exec_sql(statement.text),
-            (Sql::Insert | Sql::Change, Some(Prepared { db, id: stmt, .. })) => match statement.rows {
-                true => Request::Query { db, stmt, params },
-                false => Request::Exec { db, stmt, params },
-            },
+            (Sql::Insert | Sql::Change, Some(Prepared { db, id: stmt, .. })) => {
+                match statement.rows && first.when != When::Bulk {
+                    true => Request::Query { db, stmt, params },
+                    false => Request::Exec { db, stmt, params },
+                }
+            }
             _ => return None,
         };
         // The leader reads nothing while BEGIN waits for the lock, and each retry would send a large request again.

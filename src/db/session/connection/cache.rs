@@ -1,6 +1,9 @@
 //! Caches the prepared statements of a connection by their text.
 
+use std::collections::VecDeque;
+
 use crate::limits;
+use crate::statements::hash;
 
 /// A prepared statement. Its id is valid only on its connection and until FINALIZE; a server may crash on an invalid id.
 /// [protocol 11.4]
@@ -20,6 +23,8 @@ struct Entry {
 /// The prepared statements of one connection.
 pub(crate) struct Cache {
     entries: Vec<Entry>,
+    /// The hashes of the last texts that have run without being prepared.
+    seen: VecDeque<u32>,
     clock: u64,
     limit: usize,
 }
@@ -28,6 +33,7 @@ impl Default for Cache {
     fn default() -> Self {
         Self {
             entries: Vec::new(),
+            seen: VecDeque::new(),
             clock: 0,
             limit: limits::CACHED_STATEMENTS,
         }
@@ -45,6 +51,17 @@ impl Cache {
         let entry = self.entries.iter_mut().find(|entry| *entry.sql == *sql)?;
         entry.used = self.clock;
         Some(entry.prepared)
+    }
+
+    /// Returns true if the text has not been asked about lately.
+    pub(super) fn is_new(&mut self, sql: &str) -> bool {
+        let hash = hash::exact(sql.as_bytes());
+        let is_new = !self.seen.contains(&hash);
+        if is_new {
+            self.seen.truncate(self.limit);
+            self.seen.push_front(hash);
+        }
+        is_new
     }
 
     /// Removes and returns the least recently used statement if the cache is full. The caller has to finalize it.

@@ -9,7 +9,7 @@ pub(super) mod describe;
 mod foreign_keys;
 pub(super) mod legacy;
 pub(super) mod pipeline;
-pub(super) mod rows;
+pub(in crate::db) mod rows;
 pub(in crate::db) mod statements;
 pub(in crate::db) mod whole;
 
@@ -75,6 +75,10 @@ struct Live {
     applied: apply::Applied,
     switch: foreign_keys::Switch,
     has_more_rows: bool,
+    /// Whether the node waits behind a short first part.
+    is_paused: bool,
+    /// The next message of the result, if a replay has split the first one.
+    second_part: Option<Vec<u8>>,
     /// Whether a leader without receipts has shown that it reads more than 255 parameters.
     binds_many: bool,
     /// The answers to the next calls of a chain, each with its `reported_rowid`.
@@ -228,7 +232,12 @@ impl Connection {
     }
 
     pub(super) fn has_more_rows(&self) -> bool {
-        self.live.has_more_rows
+        self.live.has_more_rows || self.live.second_part.is_some()
+    }
+
+    /// Returns true if the last message was a short first part.
+    pub(super) fn is_paused(&self) -> bool {
+        self.live.is_paused
     }
 
     pub(super) fn has_request_ahead(&self) -> bool {

@@ -6,13 +6,15 @@ use dqlitepy_session_rules::replay::Digest;
 
 use super::Connection;
 use crate::client::Conn;
-use crate::db::session::failure::{Failed, behind_rows, ended, may_change, refused, unexpected, unread};
+use crate::db::session::failure::{Failed, behind_rows, ended, may_change, overdue, refused, unexpected, unread};
 use crate::db::session::part::Part;
 use crate::db::session::{Attempt, Sink};
 use crate::db::sql::Statement;
 use crate::error::{Error, Result};
-use crate::memory;
 use crate::wire::{End, Malformed, Request, Response, Rows, Value};
+use crate::{limits, memory};
+
+pub(in crate::db) const LATE: &str = "the rest of the rows did not come before the deadline";
 
 enum Destination<'a> {
     Part(&'a mut Part),
@@ -32,6 +34,8 @@ pub(in crate::db) struct Receiver<'a> {
     destination: Destination<'a>,
     /// The size limit of the message, in bytes.
     max_size: u64,
+    /// For `Conn::shorten_first_part`.
+    pub(in crate::db) first_part: u8,
     pub(in crate::db) hashed: Hashed,
     pub(in crate::db) seen: Digest,
     /// Whether a sink has been called, which cannot be undone.
@@ -51,6 +55,7 @@ impl<'a> Receiver<'a> {
         Self {
             destination,
             max_size,
+            first_part: 0,
             hashed: Hashed::None,
             seen: Digest::default(),
             has_delivered: false,
@@ -65,10 +70,22 @@ impl<'a> Receiver<'a> {
         }
     }
 
+    /// Returns the size of the message that the caller's part has received.
+    pub(in crate::db::session) fn size(&self) -> usize {
+        match &self.destination {
+            Destination::Part(part) => part.size(),
+            Destination::Sink(_) => 0,
+        }
+    }
+
     /// Takes the rows of a write from its receipt, which stores them without an end marker.
     pub(in crate::db) fn take_stored(&mut self, mut body: Vec<u8>) -> Result<()> {
         memory::reserve(&mut body, 8, "rows")?;
         body.extend_from_slice(&[0xff; 8]);
+        self.take_message(body)
+    }
+
+    fn take_message(&mut self, body: Vec<u8>) -> Result<()> {
         self.take(&mut Rows::parse(&body).map_err(garbled)?)?;
         if let Destination::Part(part) = &mut self.destination {
             *part.body_mut() = body.into();
@@ -117,7 +134,9 @@ impl Connection {
         deadline: Instant,
     ) -> Attempt<()> {
         let conn = self.conn()?;
+        let mut is_short = false;
         if let Some(request) = request {
+            is_short = conn.shorten_first_part(receiver.first_part);
             conn.send(request, deadline)
                 .map_err(|broken| ended(statement, broken))?;
         }
@@ -125,6 +144,7 @@ impl Connection {
         let has_more = receiver.read(conn, statement, deadline);
         conn.take_at_most(u64::MAX);
         self.live.has_more_rows = matches!(has_more, Ok(true));
+        self.live.is_paused = is_short && self.live.has_more_rows;
         has_more.map(drop)
     }
 
@@ -139,8 +159,55 @@ impl Connection {
             let unknown = may_change(statement);
             return Err(Failed::Woken { unknown });
         }
-        self.receive(None, statement, receiver, deadline)
+        if let Some(body) = self.live.second_part.take() {
+            return receiver.take_message(body).map_err(Failed::Ended);
+        }
+        let asked = match self.live.is_paused {
+            true => self.conn()?.ask_for_more(deadline),
+            false => Ok(()),
+        };
+        asked
+            .map_err(|broken| ended(statement, broken))
+            .and_then(|()| self.receive(None, statement, receiver, deadline))
             .map_err(|failed| behind_rows(statement, failed))
+    }
+
+    /// Ends a read before its last row, and discards the messages that still come. An older node sends all of them. With `may_close`,
+    /// the connection is closed instead if a new one is cheaper.
+    pub(in crate::db::session) fn stop_rows(
+        &mut self,
+        statement: &Statement<'_>,
+        may_close: bool,
+        max_size: u64,
+        deadline: Instant,
+    ) -> Attempt<()> {
+        if !self.has_more_rows() {
+            return Err(Failed::Woken { unknown: false });
+        }
+        self.live.second_part = None;
+        let is_paused = std::mem::take(&mut self.live.is_paused);
+        if !std::mem::take(&mut self.live.has_more_rows) {
+            return Ok(());
+        }
+        let conn = self.conn()?;
+        let may_close = may_close && (!conn.stops_reads || conn.is_distant());
+        conn.take_at_most(max_size);
+        let has_ended = discard_rows(conn, statement, is_paused, may_close, deadline);
+        conn.take_at_most(u64::MAX);
+        if !has_ended.map_err(|failed| behind_rows(statement, failed))? {
+            self.close();
+        }
+        Ok(())
+    }
+
+    /// Treats the usual first message `body` as a short one of `size` bytes and a second one, and returns the digest of the short one.
+    /// So a replay repeats a short first part with any leader, and over any socket.
+    pub(in crate::db::session) fn split_first_part(&mut self, body: &[u8], size: usize) -> Result<Digest> {
+        let Some((first, count, [names, rest])) = Rows::parse(body).map_err(garbled)?.split(size) else {
+            return Ok(Digest::default().rows(body));
+        };
+        self.live.second_part = Some(joined(&[&count, names, rest])?);
+        Ok(Digest::default().rows(&joined(&first)?))
     }
 
     /// Like `receive`, for a whole result that only the library reads. Calls `take` with each value and its column.
@@ -159,6 +226,51 @@ impl Connection {
         }
         Ok(())
     }
+}
+
+/// Returns false if it has given up because of `may_close`.
+fn discard_rows(
+    conn: &mut Conn,
+    statement: &Statement<'_>,
+    is_paused: bool,
+    may_close: bool,
+    deadline: Instant,
+) -> Attempt<bool> {
+    let (stops, broken) = (conn.stops_reads, |broken| ended(statement, broken));
+    if stops {
+        conn.stop_rows(is_paused, deadline).map_err(broken)?;
+    }
+    let (close_at, mut bytes) = (may_close.then(|| Instant::now() + limits::DRAIN_TIME), 0);
+    let mut may_end = stops;
+    let end = loop {
+        match conn.next_part(deadline).map_err(broken)? {
+            Response::Empty if stops => return Ok(true),
+            Response::Rows(rows) if Rows::is_last(rows.body()) => break Ok(true),
+            // The node has stopped, and EMPTY follows.
+            Response::Rows(rows) if rows.columns() == 0 && std::mem::take(&mut may_end) => continue,
+            Response::Rows(rows) => bytes += rows.body().len(),
+            Response::Failure { code, message } => break Err(refused(statement, code, message)),
+            other => return Err(unexpected(statement, "a query", &other)),
+        }
+        let now = Instant::now();
+        if close_at.is_some_and(|at| now >= at || bytes >= limits::DRAIN_BYTES) {
+            return Ok(false);
+        }
+        if now >= deadline {
+            return Err(overdue(statement, LATE));
+        }
+    };
+    if stops && !end.as_ref().is_err_and(Failed::ends_connection) {
+        conn.forget_stop(deadline).map_err(broken)?;
+    }
+    end
+}
+
+fn joined(pieces: &[&[u8]]) -> Result<Vec<u8>> {
+    let mut all = Vec::new();
+    memory::reserve(&mut all, pieces.iter().map(|it| it.len()).sum(), "rows")?;
+    pieces.iter().for_each(|it| all.extend_from_slice(it));
+    Ok(all)
 }
 
 pub(in crate::db) fn each_value(

@@ -1,5 +1,6 @@
 //! Sends single statements: those of the caller, and the library's own.
 
+use std::iter;
 use std::time::Instant;
 
 use super::cache::Prepared;
@@ -7,17 +8,19 @@ use super::rows::Receiver;
 use super::{Connection, Role};
 use crate::db::session::failure::{Failed, ended, not_run, refused, unexpected};
 use crate::db::session::transaction::Transaction;
-use crate::db::session::{Attempt, Changes, Keep};
+use crate::db::session::{Attempt, Changes, Keep, bulk};
 use crate::db::sql::value::check_count;
-use crate::db::sql::{Kind as Sql, Statement};
+use crate::db::sql::{Kind as Sql, Statement, parameters};
 use crate::error::Error;
-use crate::memory;
 use crate::wire::{Params, Request, Response, Value, When};
+use crate::{limits, memory};
 
 /// SQLite's error for BEGIN inside a transaction.
 const INSIDE: &str = "cannot start a transaction within a transaction";
 /// Makes SQLite take a transaction's snapshot now, while the copy is known to be fresh.
 const TAKE_SNAPSHOT: &str = "SELECT 1 FROM sqlite_schema LIMIT 1";
+/// The most FINALIZE requests in one round trip.
+const FINALIZED: usize = 2048;
 
 impl Connection {
     /// Runs a statement, and discards its rows.
@@ -33,7 +36,15 @@ impl Connection {
         if statement.controls_transaction() || (params.is_none() && !statement.rows) {
             return self.exec_request(&exec_sql(statement.text), statement, deadline);
         }
-        let Prepared { db, id: stmt, .. } = self.prepared_for(statement, params, deadline)?;
+        let prepared = match (self.live.cache.get(statement.text), params) {
+            (Some(prepared), _) => prepared,
+            (None, Some(params)) if self.runs_as_text(statement, params) => {
+                let (db, sql) = (0, statement.text.as_bytes());
+                return self.exec_request(&Request::ExecSql { db, sql, params }, statement, deadline);
+            }
+            (None, _) => self.prepared(statement, deadline)?,
+        };
+        let Prepared { db, id: stmt, .. } = checked(prepared, params)?;
         let params = params.unwrap_or(Params::NONE);
         self.check_parameters(params, deadline)?;
         if !statement.rows {
@@ -53,6 +64,15 @@ impl Connection {
             Ok(()) => self.ask_changes(statement, returned, deadline),
             Err(failed) => self.exec_if_without_columns(statement, failed, deadline),
         }
+    }
+
+    /// A write that is not prepared yet travels as text the first time, because many programs never send a text again.
+    fn runs_as_text(&mut self, statement: &Statement<'_>, params: Params<'_>) -> bool {
+        self.keeps_receipts()
+            && bulk::fits(statement)
+            && !statement.has_uncounted_parameter()
+            && parameters(statement.text).len() == params.len()
+            && self.live.cache.is_new(statement.text)
     }
 
     /// Sets or releases a batch's savepoint inside a transaction. To another host, it travels with the next request.
@@ -113,7 +133,7 @@ impl Connection {
                 done => return done.map(|()| Changes::default()),
             }
         }
-        let Prepared { db, id: stmt, .. } = self.prepared_for(statement, bound, deadline)?;
+        let Prepared { db, id: stmt, .. } = checked(self.prepared(statement, deadline)?, bound)?;
         if keep == Keep::AndCount {
             self.conn()?.count_changes_of_next();
         }
@@ -210,20 +230,6 @@ impl Connection {
         Ok(changes)
     }
 
-    /// Like `prepared`, but fails if the number of `params` is wrong.
-    fn prepared_for(
-        &mut self,
-        statement: &Statement<'_>,
-        params: Option<Params<'_>>,
-        deadline: Instant,
-    ) -> Attempt<Prepared> {
-        let prepared = self.prepared(statement, deadline)?;
-        if let Some(params) = params {
-            check_count(prepared.parameters, params.len()).map_err(Failed::Refused)?;
-        }
-        Ok(prepared)
-    }
-
     /// Returns the prepared statement from the cache, or prepares it.
     pub(in crate::db::session) fn prepared(
         &mut self,
@@ -233,12 +239,9 @@ impl Connection {
         if let Some(prepared) = self.live.cache.get(statement.text) {
             return Ok(prepared);
         }
-        while let Some(Prepared { db, id: stmt, .. }) = self.live.cache.evict() {
-            self.ask(&Request::Finalize { db, stmt }, deadline)?;
-        }
         let text = memory::copy_text(statement.text, "a statement").map_err(Failed::Refused)?;
         let (db, sql) = (0, text.as_bytes());
-        let prepared = match self.ask(&Request::Prepare { db, sql }, deadline)? {
+        let prepared = match self.ask_after_evictions(&Request::Prepare { db, sql }, deadline)? {
             Response::Stmt {
                 db,
                 id,
@@ -250,6 +253,36 @@ impl Connection {
         };
         self.live.cache.insert(text, prepared);
         Ok(prepared)
+    }
+
+    /// Like `ask`, but first finalizes the statements that the cache has no room for, in the same round trip.
+    fn ask_after_evictions(&mut self, request: &Request<'_>, deadline: Instant) -> Attempt<Response<'_>> {
+        let broken = |broken| not_run(&broken);
+        while let Some(first) = self.live.cache.evict() {
+            let cache = &mut self.live.cache;
+            let Some(conn) = &mut self.live.conn else { break };
+            let mut count = 0;
+            for Prepared { db, id: stmt, .. } in
+                iter::once(first).chain(iter::from_fn(|| cache.evict())).take(FINALIZED)
+            {
+                conn.queue(&Request::Finalize { db, stmt }, When::Always)
+                    .map_err(broken)?;
+                count += 1;
+            }
+            // The leader stops reading while its answers are unread, so the requests must fit into the socket's buffers.
+            let joins = count < FINALIZED && conn.queued() + request.room() <= limits::PIPELINE_BYTES;
+            if joins {
+                conn.queue(request, When::Always).map_err(broken)?;
+            }
+            conn.flush_directly(request.name(), deadline).map_err(broken)?;
+            for _ in 0..count {
+                conn.answer("FINALIZE", deadline).map_err(broken)?;
+            }
+            if joins {
+                return self.conn()?.answer(request.name(), deadline).map_err(broken);
+            }
+        }
+        self.ask(request, deadline)
     }
 
     /// Sends a request that commits nothing, so that the caller's statement counts as not run if the connection fails.
@@ -320,9 +353,12 @@ impl Connection {
         }
     }
 
-    /// Finds out whether the transaction is still open after an error. The protocol has no request for that, so this sends BEGIN,
-    /// which fails inside a transaction.
+    /// Finds out whether the transaction is still open after an error. Unless the error has said so, this sends BEGIN, which fails
+    /// inside a transaction.
     pub(in crate::db::session) fn ask_transaction(&mut self, deadline: Instant) -> Attempt<bool> {
+        if self.live.conn.as_ref().is_some_and(|conn| conn.has_kept_transaction) {
+            return Ok(true);
+        }
         match self.command("BEGIN", &[], deadline) {
             Err(Failed::Refused(error)) if error.message() == INSIDE => return Ok(true),
             begun => begun
@@ -332,6 +368,14 @@ impl Connection {
         self.transaction = Transaction::None;
         Ok(false)
     }
+}
+
+/// Fails if the number of `params` is wrong.
+fn checked(prepared: Prepared, params: Option<Params<'_>>) -> Attempt<Prepared> {
+    if let Some(params) = params {
+        check_count(prepared.parameters, params.len()).map_err(Failed::Refused)?;
+    }
+    Ok(prepared)
 }
 
 pub(super) fn exec_sql(sql: &str) -> Request<'_> {

@@ -5,7 +5,7 @@
 
 pub(super) mod recording;
 pub(super) mod recovery;
-pub(super) mod survey;
+pub(in crate::db) mod survey;
 
 use std::env;
 use std::sync::Arc;
@@ -67,6 +67,10 @@ struct Recorded {
     method: Method,
     foreign_keys: ForeignKeyMode,
     column_info: bool,
+    /// The size of a query's first message if that was a short one, and otherwise 0.
+    short_part: u32,
+    /// Whether the caller has closed a query's rows before their end.
+    was_stopped: bool,
 }
 
 /// The kind of a `Call`, without what that borrows.
@@ -131,6 +135,12 @@ impl Replay {
     pub(super) fn note_failure(&mut self, failed: &Failed, commits: bool) {
         if let Some(open) = &mut self.open {
             open.record.note_failure(failed, commits);
+        }
+    }
+
+    pub(super) fn note_stopped_rows(&mut self) {
+        if let Some(query) = self.open.as_mut().and_then(|open| open.record.last_call()) {
+            query.was_stopped = true;
         }
     }
 

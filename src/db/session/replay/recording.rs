@@ -47,11 +47,17 @@ pub(in crate::db::session) fn after(
     if !was_inside && !call.continues() {
         begin(session);
     }
+    let short_part = match call {
+        Call::Query(.., receiver) if session.connection().is_paused() => u32::try_from(receiver.size()).unwrap_or(0),
+        _ => 0,
+    };
     let Some(open) = &mut session.replay.open else { return };
     let recorded = |method| Recorded {
         method,
         foreign_keys: session.settings.foreign_keys.mode,
         column_info: session.settings.column_info,
+        short_part,
+        was_stopped: false,
     };
     let writes = session.select_wrote || matches!(statement.kind, Sql::Insert | Sql::Change | Sql::Other);
     let has_run = done
@@ -92,7 +98,7 @@ pub(in crate::db::session) fn after(
             record.push(recorded(Method::Prepare), sql, [], seen);
         }
         Call::Describe(_) => record.push(recorded(Method::Describe), sql, [], seen),
-        Call::Prepare(_) | Call::Group(..) | Call::Whole(..) | Call::Requests(_) => {}
+        Call::Prepare(_) | Call::StopRows(_) | Call::Group(..) | Call::Whole(..) | Call::Requests(_) => {}
     }
 }
 

@@ -322,10 +322,17 @@ fn repeat(session: &mut Session, step: &Step<'_, Recorded>, is_amid_rows: bool, 
                 session,
                 Call::Query(Params::new(values), keep, hashing(&mut part, Digest::default())),
             );
+            if step.call.short_part != 0 && last.1.is_ok() {
+                let size = step.call.short_part as usize;
+                last.0 = session.connection().split_first_part(part.body(), size)?;
+            }
             // A finished result may have ended with an error in place of one more message.
-            while session.connection().has_more_rows() && last.0.parts() < step.seen.parts() + u64::from(!is_amid_rows)
-            {
+            let parts = step.seen.parts() + u64::from(!is_amid_rows && !step.call.was_stopped);
+            while session.connection().has_more_rows() && last.0.parts() < parts {
                 last = run(session, Call::NextRows(hashing(&mut part, last.0)));
+            }
+            if step.call.was_stopped && session.connection().has_more_rows() {
+                last.1 = session.stop_rows(&statement, deadline).map(|()| Changes::default());
             }
             last
         }

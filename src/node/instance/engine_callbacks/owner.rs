@@ -214,6 +214,7 @@ impl engine::Owner for EngineCallbacks {
             accepts_plain: tls.is_none_or(Tls::accepts_plain),
             node_id: Some(self.me.id),
             compatibility: Compatibility::default(),
+            stops_reads: true,
             secret_ids: tls.map(Tls::secret_ids).unwrap_or_default(),
             client_expiry: tls.and_then(Tls::first_client_expiry),
             extensions: self.extensions.get().cloned().unwrap_or_default(),

@@ -8,6 +8,8 @@ const AT: usize = 7;
 const RESET: u8 = 1;
 const RESET_DESCRIBES: u8 = 2;
 const COUNT_CHANGES: u8 = 4;
+/// The unit of three bits with the size of a first part.
+const FIRST_PART: u8 = 8;
 
 impl Conn {
     /// Makes the node reset the connection before the next request. If that is not possible, the node closes the database, and the
@@ -26,6 +28,16 @@ impl Conn {
         }
     }
 
+    /// Asks that the next query's first part end after `128 << level` bytes of rows, for a level of 1 to 7. Returns true if the node
+    /// will then wait for `ask_for_more` or `stop_rows`. That is a further round trip, so results over TCP stay as they are.
+    pub fn shorten_first_part(&mut self, level: u8) -> bool {
+        let shortens = level != 0 && self.stops_reads && !self.stream.is_tcp() && !self.has_request_ahead();
+        if shortens {
+            self.next_flags |= level * FIRST_PART;
+        }
+        shortens
+    }
+
     /// Call it after encoding a request. Flags are only set while the queue is empty, so that request is the first in `out`.
     #[inline]
     pub(super) fn put_flags(&mut self) {
@@ -36,6 +48,6 @@ impl Conn {
 
     /// Keeps a reset for the next request, because the queued ones will not be sent.
     pub(super) fn keep_unsent_reset(&mut self) {
-        self.next_flags = (self.next_flags | self.out.get(AT).unwrap_or(&0)) & !COUNT_CHANGES;
+        self.next_flags = (self.next_flags | self.out.get(AT).unwrap_or(&0)) & (RESET | RESET_DESCRIBES);
     }
 }

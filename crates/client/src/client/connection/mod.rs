@@ -4,6 +4,7 @@ mod ahead;
 pub(super) mod cluster_id;
 mod deferred;
 mod flags;
+mod flow;
 mod greeting;
 pub(super) mod interrupt;
 pub(super) mod queries;
@@ -62,6 +63,12 @@ pub struct Conn {
     cluster: Option<u64>,
     /// Whether the node runs this library, and not go-dqlite. Set by `read_profile`.
     pub is_ours: bool,
+    /// Whether the node ends a read at INTERRUPT.
+    pub stops_reads: bool,
+    /// Whether the answer to an INTERRUPT has yet to be read, and discarded.
+    awaits_empty: bool,
+    /// Whether the last message was an error which says that the transaction is still open. [protocol 2]
+    pub has_kept_transaction: bool,
     next_flags: u8,
     /// Whether the leader can answer instead. A call then gives up early enough to ask it.
     pub(crate) has_fallback: bool,
@@ -141,6 +148,9 @@ impl Conn {
             watch: shared_state::Watch::default(),
             cluster: None,
             is_ours: false,
+            stops_reads: false,
+            awaits_empty: false,
+            has_kept_transaction: false,
             next_flags: 0,
             has_fallback: false,
             runs_statement: false,
@@ -377,6 +387,11 @@ impl Conn {
 
     /// Sends the queued requests. All earlier requests must have been answered.
     pub fn flush(&mut self, name: &str, deadline: Instant) -> Result<(), Broken> {
+        if self.awaits_empty && (!self.filled.is_empty() || self.stream.speaks() == Some(true)) {
+            self.skip_empty(deadline)
+                .inspect_err(|_| self.drop_queued())
+                .map_err(|broken| Broken { sent: false, ..broken })?;
+        }
         self.check_silent()?;
         if self.has_deferred() {
             self.queue_deferred();
@@ -443,7 +458,10 @@ impl Conn {
         let spoke = match self.stream.was_just_heard() {
             _ if !self.filled.is_empty() => Some(true),
             true => None,
-            false => self.stream.speaks(),
+            false => self
+                .stream
+                .speaks()
+                .filter(|has_data| !(*has_data && self.awaits_empty)),
         };
         let (cause, reason) = match spoke {
             None => return Ok(()),
@@ -487,6 +505,9 @@ impl Conn {
 
     /// Receives the header of the next message without consuming it.
     fn header(&mut self, deadline: Instant) -> Result<Header, Broken> {
+        if self.awaits_empty {
+            self.skip_empty(deadline)?;
+        }
         if self.deferred.unanswered != 0 {
             self.receive_deferred(deadline)?;
         }
@@ -494,6 +515,7 @@ impl Conn {
         self.fill(HEADER_LEN, deadline)?;
         let mut bytes = [0; HEADER_LEN];
         bytes.copy_from_slice(&self.buffer[self.filled.start..self.filled.start + HEADER_LEN]);
+        self.has_kept_transaction = Header::keeps_transaction(&bytes);
         Ok(Header::parse(&bytes))
     }
 

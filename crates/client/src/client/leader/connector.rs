@@ -102,6 +102,7 @@ impl Connector {
                 cluster: Arc::default(),
                 metrics,
                 tls: None,
+                shared: None,
                 call: Arc::default(),
             },
             choice: Arc::new(ClusterChoice::new(&contacts.listed, None, Expected::Fixed(None))),
@@ -131,6 +132,12 @@ impl Connector {
     /// Sets the TLS settings for connections to other nodes.
     pub fn secured(mut self, tls: Option<Arc<Tls>>) -> Self {
         self.dialer.tls = tls;
+        self
+    }
+
+    /// Names the node that this process shares through its directory, and therefore reaches through the socket for workers.
+    pub fn sharing(mut self, address: &str) -> Self {
+        self.dialer.shared = Some(address.into());
         self
     }
 
@@ -278,7 +285,7 @@ impl Connector {
         let local = local.ok_or_else(|| Error::misuse("there is no node in this process"))?;
         let address = local.address().to_owned();
         let mut conn = Conn::counted(local.dial()?, Arc::clone(&self.dialer.metrics));
-        conn.is_ours = true;
+        (conn.is_ours, conn.stops_reads) = (true, true);
         Ok((conn, address))
     }
 
@@ -443,8 +450,8 @@ impl Connector {
 }
 
 impl FindLeader for Connector {
-    fn find_leader(&self, deadline: Instant) -> Result<Conn> {
-        Ok(self.leader(deadline)?.0)
+    fn find_leader(&self, call: Option<&WakeSlot>, deadline: Instant) -> Result<Conn> {
+        Ok(self.leader_for(call.unwrap_or(&self.dialer.call), deadline)?.0)
     }
 }
 
