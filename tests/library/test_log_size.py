@@ -23,15 +23,9 @@ def test_a_checkpoint_closes_only_full_segments(tmp_path, limit_mb, segments):
         # This stays below the second checkpoint, which would remove segments.
         for _ in range(150 * segments):
             change(connection, "id <= 16")
-        snapshot = wait_until(
-            lambda: next(one[1].dir.glob("snapshot-*[0-9]"), None), 30, "a checkpoint"
-        )
+        snapshot = wait_until(lambda: next(one[1].dir.glob("snapshot-*[0-9]"), None), 30, "a checkpoint")
         index = int(snapshot.name.split("-")[2])
-        sizes = [
-            path.stat().st_size
-            for path in one[1].dir.glob("0*")
-            if 1 < int(path.name.split("-")[0]) <= index
-        ]
+        sizes = [path.stat().st_size for path in one[1].dir.glob("0*") if 1 < int(path.name.split("-")[0]) <= index]
         assert len(sizes) == segments and min(sizes) > 0.95 * SEGMENT, sizes
 
 
@@ -43,14 +37,9 @@ def test_a_packed_log_stores_little_more_than_the_changes(tmp_path):
             with closing(one.connect()) as connection:
                 connection.execute("CREATE TABLE t(k UNIQUE, v)")
                 for _ in range(300):
-                    connection.execute(
-                        "INSERT INTO t VALUES (?, ?)",
-                        (rng.randbytes(16), rng.randbytes(100)),
-                    )
+                    connection.execute("INSERT INTO t VALUES (?, ?)", (rng.randbytes(16), rng.randbytes(100)))
             one[1].stop()
-            sizes[mode] = (
-                sum(path.stat().st_size for path in one[1].dir.glob("0*")) / 300
-            )
+            sizes[mode] = sum(path.stat().st_size for path in one[1].dir.glob("0*")) / 300
     assert sizes["file"] > 8192 and sizes["packed"] < 1000, sizes
 
 
@@ -64,22 +53,14 @@ def test_shared_entries_that_change_scattered_index_pages_are_packed(tmp_path):
             rng = random.Random(chosen_seed(1) + client)
             with closing(one.connect()) as connection:
                 for _ in range(writes):
-                    connection.execute(
-                        insert, (rng.randrange(keys), rng.randbytes(900))
-                    )
+                    connection.execute(insert, (rng.randrange(keys), rng.randbytes(900)))
 
         with closing(one.connect()) as connection:
             connection.execute("BEGIN")
-            connection.execute(
-                "CREATE TABLE revision (id INTEGER PRIMARY KEY, name, value)"
-            )
-            for number, columns in enumerate(
-                ("name", "name, id", "name, length(value)")
-            ):
+            connection.execute("CREATE TABLE revision (id INTEGER PRIMARY KEY, name, value)")
+            for number, columns in enumerate(("name", "name, id", "name, length(value)")):
                 connection.execute(f"CREATE INDEX i{number} ON revision ({columns})")
-            connection.executemany(
-                insert, [(key * 7919 % keys, b"") for key in range(keys)]
-            )
+            connection.executemany(insert, [(key * 7919 % keys, b"") for key in range(keys)])
             connection.execute("COMMIT")
         one[1].restart()
         earlier = set(one[1].dir.glob("0*"))
@@ -88,15 +69,10 @@ def test_shared_entries_that_change_scattered_index_pages_are_packed(tmp_path):
             list(pool.map(write, range(clients)))
         one[1].stop()
         segments = set(one[1].dir.glob("0*")) - earlier
-        entries = sum(
-            int(last) - int(first) + 1
-            for first, last in (path.name.split("-") for path in segments)
-        )
+        entries = sum(int(last) - int(first) + 1 for first, last in (path.name.split("-") for path in segments))
         size = sum(path.stat().st_size for path in segments) / (clients * writes)
         assert 0 < entries < clients * writes / 2 and size < 6000, (entries, size)
         one[1].restart()
         with closing(one.connect()) as connection:
             assert connection.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
-            assert connection.execute("SELECT count(*) FROM revision").fetchone() == (
-                keys + clients * writes,
-            )
+            assert connection.execute("SELECT count(*) FROM revision").fetchone() == (keys + clients * writes,)
