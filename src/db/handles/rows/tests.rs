@@ -4,6 +4,7 @@ use super::*;
 use crate::db::handles::session::Mode;
 use crate::db::handles::session::tests::*;
 use crate::error::Kind;
+use crate::limits;
 use crate::wire::Value;
 
 #[test]
