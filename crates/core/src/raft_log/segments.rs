@@ -120,7 +120,10 @@ impl LogStore {
         if let Some(expected) = &mut *self.expected_size.lock()
             && segment.original > self.disk.segment_size() / 2
         {
-            *expected = self.disk.segment_size().min(segment.used + segment.used / 8);
+            *expected = self
+                .disk
+                .segment_size()
+                .min(next_expected_size(*expected, segment.used));
         }
         let closed = names::closed(segment.first, segment.first + segment.entries - 1);
         if !is_harmed {
@@ -276,4 +279,24 @@ fn batch_of<'a>(entries: impl Iterator<Item = LogEntry<'a>> + Clone) -> io::Resu
         entries::encode(entries, count, &mut batch);
     }
     Ok(batch)
+}
+
+/// Returns the bytes that the next packed segment is expected to use, after one has `used` so many. The `former` expectation at most
+/// doubles, because a single bulk write would otherwise cost its size again in needless zeros. It is 0 before the first segment.
+fn next_expected_size(former: usize, used: usize) -> usize {
+    let size = used + used / 8;
+    if former == 0 { size } else { size.min(2 * former) }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn only_repeated_bulk_writes_get_zeros_for_their_size() {
+        let mut expected = 0;
+        let sizes = [800, 8000, 800, 8000, 8000, 8000, 8000].map(|used| {
+            expected = super::next_expected_size(expected, used);
+            expected
+        });
+        assert_eq!(sizes, [900, 1800, 900, 1800, 3600, 7200, 9000]);
+    }
 }
