@@ -5,7 +5,11 @@ from ctypes import c_uint64
 
 import libdqlitepy as db
 import pytest
+from alembic import command
+from alembic.config import Config
 from libdqlitepy._library import Handle, check, lib
+from sqlalchemy import create_engine
+from sqlalchemy.dialects import registry
 from support import start_node
 
 from .mixed import start
@@ -30,3 +34,25 @@ def test_its_leader_is_never_trusted(place, tmp_path, address):
             finally:
                 lib.dqlitepy_lease_close(lease)
     assert place.sql("SELECT name FROM sqlite_schema WHERE name = 't'") == []
+
+
+def test_alembic_migrates_without_a_lease(place, tmp_path):
+    start(place, "theirs", voters=1)
+    config = Config(tmp_path / "alembic.ini")
+    command.init(config, str(tmp_path / "migrations"))
+    (tmp_path / "migrations/env.py").write_text(
+        "from alembic import context\ncontext.configure(context.config.attributes['connection'])\ncontext.run_migrations()"
+    )
+    (tmp_path / "migrations/versions/one.py").write_text(
+        "from alembic import op\nrevision, down_revision = 'one', None\ndef upgrade(): op.execute('CREATE TABLE t (a)')"
+    )
+    registry.register("libdqlitepy", "libdqlitepy.sqlalchemy", "Dialect")
+    engine = create_engine("libdqlitepy://", creator=place.connect)
+    for _ in range(2):
+        with engine.connect() as connection:
+            config.attributes["connection"] = connection
+            connection.connection.driver_connection.autocommit = False
+            command.upgrade(config, "head")
+            assert not connection.connection.driver_connection.in_transaction
+    engine.dispose()
+    assert len(place.sql("SELECT 1 FROM alembic_version, sqlite_schema WHERE name = 't'")) == 1

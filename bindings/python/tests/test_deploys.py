@@ -1,0 +1,180 @@
+"""Several processes run `alembic upgrade head` at once, beside writers (docs/using/migrations.md)."""
+
+import logging
+import re
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
+
+import pytest
+from alembic import command
+from alembic.config import Config
+from sqlalchemy import create_engine
+from support import ROOT, free_address, wait_until
+from support.sharing import Interpreter
+from support.writers import writers
+
+import libdqlitepy
+
+OWN_LEASE, RECIPE = re.findall(r"```py\n(.*?)```", (ROOT / "docs/using/migrations.md").read_text(), re.DOTALL)
+
+# Records its run, and gives the lock away until all hosts have started.
+FIRST = """
+import pathlib
+from alembic import op
+from support import wait_until
+
+def upgrade():
+    op.execute("INSERT INTO runs VALUES ('first')")
+    with op.get_context().autocommit_block():
+        wait_until(lambda: len(list(pathlib.Path(__file__).parents[2].glob("*.started"))) == 3, 60)
+"""
+PLAIN = """
+from alembic import op
+
+def upgrade():
+    op.execute("INSERT INTO runs VALUES ('plain')")
+
+def downgrade():
+    op.execute("DELETE FROM runs")
+"""
+SHARED_ENGINE = """
+from alembic import context
+
+with context.config.attributes["connect"]() as connection:
+    context.configure(connection=connection)
+    with context.begin_transaction():
+        context.run_migrations()
+"""
+HOST = """
+import functools, pathlib, sys
+sys.path.insert(0, {tests!r})
+import alembic.command, alembic.config, libdqlitepy, sqlalchemy
+from contextlib import closing
+from sqlalchemy.dialects import registry
+registry.register("libdqlitepy", "libdqlitepy.sqlalchemy", "Dialect")
+keys = {keys!r}
+node = libdqlitepy.open("app.db", **keys)
+config = alembic.config.Config({ini!r})
+url = sqlalchemy.URL.create("libdqlitepy", database="app.db", query=keys)
+config.set_main_option("sqlalchemy.url", url.render_as_string().replace("%", "%%"))
+"""
+SQLITE = """
+from libdqlitepy import sqlite3
+creator = functools.partial(sqlite3.connect, "app.db", **keys)
+config.attributes["connect"] = sqlalchemy.create_engine("sqlite://", creator=creator).connect
+"""
+
+
+def project(folder, revisions, template="generic", environment=None):
+    config = Config(folder / "alembic.ini")
+    command.init(config, str(folder / "migrations"), template=template)
+    if environment:
+        (folder / "migrations/env.py").write_text(environment)
+    for number, body in enumerate(revisions):
+        before = f"r{number - 1}" if number else None
+        (folder / f"migrations/versions/r{number}.py").write_text(f"revision, down_revision = 'r{number}', {before!r}\n{body}")
+    return config
+
+
+@pytest.mark.parametrize(
+    ("kind", "rows"),
+    [("generic", 5000), ("async", 5000), ("sqlite", 5000), pytest.param("generic", 200_000, marks=pytest.mark.long)],
+)
+def test_three_hosts_migrate_a_table_once_beside_writers(tmp_path, kind, rows):
+    is_ours = kind != "sqlite"
+    project(tmp_path, [FIRST, PLAIN, RECIPE, PLAIN], *([kind] if is_ours else ["generic", SHARED_ENGINE]))
+    addresses = [free_address() for _ in range(3)]
+
+    def write(db, number):
+        if number % 2:
+            db.execute("INSERT INTO orders(price) VALUES (?)", [number / 4])
+        else:
+            db.execute("UPDATE orders SET price = price + 1 WHERE id = ?", [number * 7919 % rows + 1])
+
+    with ExitStack() as stack:
+        hosts = [stack.enter_context(closing(Interpreter())) for _ in addresses]
+        for number, host in enumerate(hosts):
+            keys = {"dir": str(tmp_path / f"host{number}"), "address": addresses[number], "cluster": ",".join(addresses)}
+            start = HOST.format(tests=str(ROOT / "tests"), keys=keys, ini=str(tmp_path / "alembic.ini"))
+            host.send(start if is_ours else start + SQLITE)
+        for host in hosts:
+            host.receive()
+        db = stack.enter_context(closing(libdqlitepy.connect(addresses=addresses, database="app.db", timeout=60)))
+        db.executescript(f"""
+            CREATE TABLE runs(name); CREATE TABLE orders(id INTEGER PRIMARY KEY, price REAL);
+            WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {rows})
+            INSERT INTO orders SELECT i, i / 4.0 FROM n
+        """)
+        upgrade = "alembic.command.upgrade(config, 'head')" if is_ours else OWN_LEASE
+        with writers(addresses, write) as done:
+            for number, host in enumerate(hosts):
+                host.send(f"pathlib.Path({str(tmp_path / f'{number}.started')!r}).touch()\n{upgrade}")
+            for host in hosts:
+                host.receive()
+        assert db.execute("SELECT name FROM runs").fetchall() == [("first",), ("plain",), ("plain",)]
+        assert db.execute("SELECT * FROM alembic_version").fetchall() == [("r3",)]
+        converted = db.execute("SELECT count(*), sum(cents = round(price * 100)) FROM orders").fetchone()
+        assert converted == (rows + sum(number % 2 for number in done),) * 2
+
+
+@pytest.fixture
+def config(node, database, connection, tmp_path):
+    """Has two revisions. Its connections come from `attributes["engine"]`, which hardly waits for the lock."""
+    connection.executescript("CREATE TABLE runs(name)")
+    config = project(tmp_path, [PLAIN, PLAIN], environment=SHARED_ENGINE)
+    engine = create_engine(f"libdqlitepy://{node.address}/{database}?busy_timeout=0.02")
+    config.attributes |= {"engine": engine, "connect": engine.connect}
+    logging.getLogger("alembic.libdqlitepy").disabled = False  # by the env.py of an earlier test
+    yield config
+    engine.dispose()
+
+
+@pytest.mark.parametrize("set_up", ["connect", "begin", "AUTOCOMMIT", "SERIALIZABLE"])
+@pytest.mark.parametrize(("name", "target", "runs"), [("upgrade", "r1", 1), ("downgrade", "base", 0), ("stamp", "r1", 1)])
+def test_a_command_reads_its_version_after_the_lock(config, connection, caplog, *, set_up, name, target, runs):
+    engine = config.attributes["engine"]
+    if set_up.isupper():
+        config.attributes["connect"] = engine.execution_options(isolation_level=set_up).connect
+    else:
+        config.attributes["connect"] = getattr(engine, set_up)
+    command.upgrade(config, "r0")
+    caplog.set_level(logging.INFO, "alembic.libdqlitepy")
+    with ThreadPoolExecutor(1) as pool:
+        with connection.transaction() as tx:
+            tx.execute("UPDATE alembic_version SET version_num = 'r1'")
+            waiter = pool.submit(getattr(command, name), config, target)
+            wait_until(lambda: waiter.done() or caplog.text.count("Waiting for the write lock") >= 2)
+        waiter.result()
+    with connection.transaction() as tx:  # the command has left no lock behind
+        assert tx.execute("SELECT count(*) FROM runs").fetchone() == (runs,)
+        assert tx.execute("SELECT * FROM alembic_version").fetchall() == [("r1",)] * runs
+
+
+def test_commands_that_only_read_wait_for_nothing(config, connection):
+    command.upgrade(config, "head")
+    with connection.transaction():
+        command.current(config)
+        command.history(config, indicate_current=True)
+
+
+def test_a_failed_revision_frees_the_lease(config, connection, database):
+    connection.executescript("DROP TABLE runs")
+    with pytest.raises(Exception, match="no such table: runs"):
+        command.upgrade(config, "head")
+    with connection.hold_lease(f"Alembic's turn in {database}", timeout=0) as held:
+        assert held.number > 1
+
+
+def test_a_revision_in_an_autocommit_block_checks_no_foreign_keys(config, connection, tmp_path, monkeypatch):
+    command.upgrade(config, "head")
+    connection.executescript("CREATE TABLE orders(id INTEGER PRIMARY KEY, price)")
+    (tmp_path / "migrations/versions/r2.py").write_text(f"revision, down_revision = 'r2', 'r1'\n{RECIPE}")
+    begin, kinds = libdqlitepy.Connection.begin, []
+
+    def noting(self, *mode, foreign_keys=True):
+        kinds.append(foreign_keys)
+        begin(self, *mode, foreign_keys=foreign_keys)
+
+    monkeypatch.setattr(libdqlitepy.Connection, "begin", noting)
+    command.upgrade(config, "head")
+    assert kinds == [True, True]  # before the version is read, and to record it
