@@ -91,6 +91,19 @@ class Pair:
             # Waits for the rows of a closed cursor of asyncio. A loss meant for the other database would end this transaction.
             await self.run("execute", "SELECT 1", (), ALL)
 
+    def repeat_in_model(self):
+        """Returns the calls with their new results, and whether the fetched rows are the same.
+
+        Whether a change in the unread rows of a closed cursor counts depends on how many of them had arrived.
+        """
+        repeated = []
+        for call, seen in self.calls:
+            now, wanted = expect(self.model, *call), call[3]
+            if now != seen and not (wanted and now[:wanted] == seen[:wanted]):
+                return repeated, False
+            repeated.append((call, now))
+        return repeated, True
+
     async def meet_other_writer(self, dice, proxy, client, pool):
         """Returns the transaction's fate."""
         key = dice.randrange(60)
@@ -103,10 +116,8 @@ class Pair:
         self.model.execute(write)
         has_changed = rows != self.model.execute(TABLES[0]).fetchall()
         self.changes += has_changed
-        results = [(call[3], expect(self.model, *call), seen) for call, seen in self.calls]
-        is_same = all(now == seen for _, now, seen in results)
-        # Whether a change in the unread rows of a closed cursor counts depends on how many of them had arrived.
-        may_be_same = all(now == seen or (wanted and now[:wanted] == seen[:wanted]) for wanted, now, seen in results)
+        repeated, may_be_same = self.repeat_in_model()
+        is_same = repeated == self.calls
         # The proxy's thread reads the version while the session is in a call.
         reads_version = key % 10 == 0
         self.saw_version |= reads_version
@@ -133,7 +144,7 @@ class Pair:
         if may_be_same and not self.saw_version and not had_lock:
             with suppress(libdqlitepy.TransactionLostError):
                 await self.fetch("SELECT 'lost'")
-                self.calls = [(call, now) for (call, _), (_, now, _) in zip(self.calls, results, strict=True)]
+                self.calls = repeated
                 return "survived"
             await self.check_lost()
             return "differed"
