@@ -117,6 +117,23 @@ def test_three_hosts_migrate_a_table_once_beside_writers(tmp_path, kind, rows):
         assert converted == (rows + sum(number % 2 for number in done),) * 2
 
 
+def test_each_new_host_migrates_in_one_process_and_serves_in_another(tmp_path):
+    """So a member leaves and returns while the others wait for their turn."""
+    project(tmp_path, [PLAIN.replace("INSERT INTO runs VALUES ('plain')", "CREATE TABLE runs(name)"), FIRST, PLAIN])
+    addresses = [free_address() for _ in range(3)]
+    with ExitStack() as stack:
+        hosts = [stack.enter_context(closing(Interpreter())) for _ in addresses]
+        for number, host in enumerate(hosts):
+            keys = {"dir": str(tmp_path / f"host{number}"), "address": addresses[number], "cluster": ",".join(addresses)}
+            script = HOST.format(tests=str(ROOT / "tests"), keys=keys, ini=str(tmp_path / "alembic.ini"))
+            script += f"pathlib.Path({str(tmp_path / f'{number}.started')!r}).touch(); alembic.command.upgrade(config, 'head')"
+            host.send(f"import subprocess; subprocess.run([sys.executable, '-c', {script!r}], check=True)")
+            host.send(f"c = db.open('app.db', **{keys!r})")
+        for host in hosts * 2:
+            host.receive()
+        assert hosts[0]("c.execute('SELECT name FROM runs').fetchall()") == [["first"], ["plain"]]
+
+
 @pytest.fixture
 def config(node, database, connection, tmp_path):
     """Has two revisions. Its connections come from `attributes["engine"]`, which hardly waits for the lock."""
