@@ -5,7 +5,7 @@ CARGO := scripts/cargo
 .NOTPARALLEL:
 .PHONY: all lib static header docs demo check test test-long asan cluster-test simulate storm soak power-loss peer-test setup fmt clean distclean help
 .PHONY: bench bench-micro bench-reads bench-counts bench-databases bench-python python-module leave-one-out fuzz kill9 valgrind tsan
-.PHONY: shell wheel manylinux musl crate dist python-test install uninstall deb arm64 check-install upgrade lint demo-run test-full help-all
+.PHONY: shell wheel manylinux musl crate dist python-test install uninstall deb npm arm64 check-install upgrade lint demo-run test-full help-all
 
 all: lib ## the shared library (default)
 
@@ -42,6 +42,9 @@ install: ## into PREFIX (/usr/local): libraries, header, pkg-config, CMake, man 
 
 uninstall: ## remove what install put there, with the same PREFIX, DESTDIR and LIBDIR
 	packaging/install uninstall
+
+npm: ## build/dist/dqlitepy-*.tgz, for Node.js
+	packaging/npm
 
 deb: ## Debian packages in build/dist
 	@scripts/setup packaging

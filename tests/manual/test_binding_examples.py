@@ -26,8 +26,6 @@ ENVIRONMENT = {**os.environ, "NODE_PATH": str(RECIPES / "koffi/node_modules"), "
 TOOLS = {
     "notes.lua": ["luajit"],
     "notes.rb": ["ruby-fiddle"],
-    "notes.js": ["koffi"],
-    "notes-queue.js": ["koffi"],
     "Notes.java": ["java", "javac", JNA],
 }
 each_example = pytest.mark.parametrize("example", [pytest.param(name, marks=pytest.mark.needs(*TOOLS[name])) for name in TOOLS])
@@ -55,10 +53,7 @@ def command_of(tmp_path_factory):
         source = EXAMPLES / example
         if source.suffix == ".java":
             return build_java(tmp_path_factory.mktemp("example"), [source, *drivers])
-        if drivers:  # a copy outside the repository
-            text, source = "".join(path.read_text() for path in (source, *drivers)), tmp_path_factory.mktemp("copy") / example
-            source.write_text(text)
-        return [{".lua": "luajit", ".rb": "ruby", ".js": "node"}[source.suffix], source]
+        return [{".lua": "luajit", ".rb": "ruby"}[source.suffix], source]
 
     return command
 
@@ -197,12 +192,9 @@ def test_a_failed_transaction_says_why_and_leaves_nothing(example, command_of, s
     assert [ask(owner, "e"), ask(owner, "list")] == ["ok", "a  d e"]
 
 
-VALUES = {"notes.js": "values.js", "notes-queue.js": "values.js", "Notes.java": "Values.java"}
-
-
-@pytest.mark.parametrize("example", [pytest.param(name, marks=pytest.mark.needs(*TOOLS[name])) for name in VALUES])
-def test_a_copy_handles_all_values_and_stores_no_half(example, command_of, start, address, tmp_path):
-    assert answer(start(*command_of(example, DRIVERS / VALUES[example]), uri(tmp_path, address))) == "ok"
+@pytest.mark.needs(*TOOLS["Notes.java"])
+def test_a_copy_handles_all_values_and_stores_no_half(command_of, start, address, tmp_path):
+    assert answer(start(*command_of("Notes.java", DRIVERS / "Values.java"), uri(tmp_path, address))) == "ok"
 
 
 def loop_wake_ups(process):
@@ -246,15 +238,6 @@ def test_threads_of_ruby_take_turns(address, tmp_path):
     result = run("ruby", "-e", code, uri(tmp_path, address), EXAMPLES / "notes.rb")
     assert (result.returncode, result.stderr) == (0, "")
     assert transactions_in(result.stdout, 3) == sorted(["a a a", "b b b", "c c c", "d d d"] * 5)
-
-
-@pytest.mark.needs("koffi")
-def test_nodejs_commits_more_concurrent_transactions_than_it_has_threads(command_of, address, tmp_path):
-    command = [*command_of("notes-queue.js"), uri(tmp_path, address)]
-    lines = [f"{letter} {letter * 20_000}" for letter in "abcdefghijkl"]  # their rows need several responses
-    result = run(*command, lines="\n".join(lines))
-    assert (result.returncode, result.stdout, result.stderr) == (0, "ok\n" * len(lines), "")
-    assert transactions_in(run(*command, lines="list").stdout, 2) == lines
 
 
 @pytest.mark.needs("koffi")

@@ -14,6 +14,7 @@
     interpreters.py  Python code in another process; sharing.py has processes that take commands and fork
     crate.py         programs that use the Rust crate
     go.py            programs that use the Go package
+    nodejs.py        the npm package, installed outside the checkout
     banks.py         a bank on three host programs of any language, through lost leaders
     checkers.py      what must hold for the records of writers
     wire.py          a raw client of the wire protocol

@@ -70,6 +70,7 @@ ALWAYS_IN_CI = (
     "tests/manual/test_walkthroughs.py::test_the_commands_work",
     # The packages for other languages, with their lints.
     "bindings/go/tests/",
+    "bindings/node/tests/",
     # This division itself.
     "tests/build/test_release_check.py",
 )

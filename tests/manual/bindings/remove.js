@@ -1,5 +1,5 @@
 // remove.js URI ADDRESS removes a member twice, and prints the second call's error and whether the library has logged.
-// It uses what the examples do not: koffi's pool of threads, an id of 64 bits from JSON, and the log callback.
+// It uses what the npm package does not: koffi's pool of threads, an id of 64 bits from JSON, and the log callback.
 const [assert, timers, util, koffi] = ["assert", "timers/promises", "util", "koffi"].map(require);
 const [OK, TIMEOUT] = [0, 100];
 

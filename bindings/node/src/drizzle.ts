@@ -1,0 +1,194 @@
+// The adapter for Drizzle.
+
+import * as orm from "drizzle-orm";
+import type { BatchItem, BatchResponse } from "drizzle-orm/batch";
+import { type MigrationConfig, readMigrationFiles } from "drizzle-orm/migrator";
+import * as core from "drizzle-orm/sqlite-core";
+import type { Client, Executor, ModeOrOptions } from "./client.js";
+import { checkKeys } from "./errors.js";
+import type { InArgs, InStatement, ResultSet, RowMode } from "./format.js";
+
+type Schema = Record<string, unknown>;
+type Tables<S extends Schema> = orm.ExtractTablesWithRelations<S>;
+type Result = ResultSet<unknown>;
+type Placeholders = Record<string, unknown>;
+type Preparation = Parameters<core.SQLiteSession<"async", Result, Schema, orm.TablesRelationalConfig>["prepareQuery"]>;
+
+interface Context<S extends Schema> {
+  client: Client;
+  dialect: core.SQLiteAsyncDialect;
+  schema: orm.RelationalSchemaConfig<Tables<S>> | undefined;
+  logger: orm.Logger;
+}
+
+// Each of Drizzle's own drivers uses these, but its types leave them out.
+const { mapResultRow } = orm as unknown as { mapResultRow(fields: unknown, row: unknown, joins: unknown): unknown };
+type Preparable = { _prepare(): Query | RawQuery };
+type RawQuery = { getQuery(): orm.Query & { method: string }; mapResult(result: Result, isFromBatch: true): unknown };
+
+class Query extends core.SQLitePreparedQuery<core.PreparedQueryConfig & { type: "async" }> {
+  declare joinsNotNullableMap: unknown;
+  declare queryWithCache: (sql: string, values: unknown[], run: () => Promise<Result>) => Promise<Result>;
+  readonly #fields: Preparation[1];
+  readonly #mapRows: Preparation[4];
+  readonly rowMode: RowMode;
+
+  constructor(
+    private readonly executor: Executor,
+    private readonly logger: orm.Logger,
+    [query, fields, method, , mapRows]: Preparation,
+  ) {
+    super("async", method, query);
+    this.#fields = fields;
+    this.#mapRows = mapRows;
+    this.rowMode = fields || mapRows ? "array" : "object";
+  }
+
+  run(placeholders?: Placeholders): Promise<Result> {
+    return this.#send(placeholders, this.rowMode);
+  }
+
+  async all(placeholders?: Placeholders): Promise<unknown> {
+    return this.mapAllResult(await this.run(placeholders));
+  }
+
+  async get(placeholders?: Placeholders): Promise<unknown> {
+    return this.mapGetResult(await this.run(placeholders));
+  }
+
+  async values(placeholders?: Placeholders): Promise<unknown> {
+    return (await this.#send(placeholders, "array")).rows;
+  }
+
+  override mapAllResult({ rows }: Result): unknown {
+    if (this.#mapRows) return this.#mapRows(rows as unknown[][]);
+    return this.#fields ? rows.map((row) => mapResultRow(this.#fields, row, this.joinsNotNullableMap)) : rows;
+  }
+
+  override mapGetResult(result: Result): unknown {
+    if (result.rows.length === 0) return undefined;
+    const mapped = this.mapAllResult({ ...result, rows: result.rows.slice(0, 1) });
+    return this.#mapRows ? mapped : (mapped as unknown[])[0];
+  }
+
+  async #send(placeholders: Placeholders = {}, rowMode: RowMode): Promise<Result> {
+    const { sql, params } = this.query;
+    const args = orm.fillPlaceholders(params, placeholders);
+    this.logger.logQuery(sql, args);
+    return await this.queryWithCache(sql, args, () => this.executor.execute({ sql, args: args as InArgs, rowMode }));
+  }
+}
+
+class Session<S extends Schema> extends core.SQLiteSession<"async", Result, S, Tables<S>> {
+  constructor(
+    private readonly context: Context<S>,
+    private readonly executor: Executor,
+  ) {
+    super(context.dialect);
+  }
+
+  prepareQuery(...preparation: Preparation): Query {
+    return new Query(this.executor, this.context.logger, preparation);
+  }
+
+  async transaction<T>(work: (tx: DqlitepyTransaction<S>) => Promise<T>, config?: core.SQLiteTransactionConfig): Promise<T> {
+    const tx = await this.context.client.transaction(config?.behavior === "deferred" ? "deferred" : "write");
+    try {
+      const result = await work(new DqlitepyTransaction(this.context, tx, 0));
+      await tx.commit();
+      return result;
+    } finally {
+      await tx.rollback();
+    }
+  }
+
+  extractRawAllValueFromBatchResult = (result: Result) => result.rows;
+  extractRawGetValueFromBatchResult = (result: Result) => result.rows[0];
+  extractRawValuesValueFromBatchResult = (result: Result) => result.rows;
+}
+
+export class DqlitepyTransaction<S extends Schema> extends core.SQLiteTransaction<"async", Result, S, Tables<S>> {
+  /** @internal */
+  constructor(
+    private readonly context: Context<S>,
+    private readonly executor: Executor,
+    depth: number,
+  ) {
+    super("async", context.dialect, new Session(context, executor), context.schema, depth);
+  }
+
+  override async transaction<T>(work: (tx: DqlitepyTransaction<S>) => Promise<T>): Promise<T> {
+    const name = `drizzle_${this.nestedIndex}`;
+    await this.executor.execute(`SAVEPOINT ${name}`);
+    try {
+      const result = await work(new DqlitepyTransaction(this.context, this.executor, this.nestedIndex + 1));
+      await this.executor.execute(`RELEASE ${name}`);
+      return result;
+    } catch (error) {
+      await this.executor.executeMultiple(`ROLLBACK TO ${name}; RELEASE ${name}`);
+      throw error;
+    }
+  }
+}
+
+export class DqlitepyDatabase<S extends Schema = Record<string, never>> extends core.BaseSQLiteDatabase<"async", Result, S> {
+  readonly $client: Client;
+
+  /** @internal */
+  constructor(private readonly context: Context<S>) {
+    super("async", context.dialect, new Session(context, context.client), context.schema);
+    this.$client = context.client;
+  }
+
+  /** Runs the queries as the client's `batch` does. */
+  async batch<U extends BatchItem<"sqlite">, T extends Readonly<[U, ...U[]]>>(queries: T): Promise<BatchResponse<T>> {
+    const prepared = queries.map((query) => (query as unknown as Preparable)._prepare());
+    const statements = prepared.map((it): InStatement => {
+      const { sql, params } = it.getQuery();
+      this.context.logger.logQuery(sql, params);
+      const rowMode = it instanceof Query ? it.rowMode : it.getQuery().method === "values" ? "array" : "object";
+      return { sql, args: params as InArgs, rowMode };
+    });
+    const results = await this.$client.batch(statements);
+    return results.map((result, at) => prepared[at]?.mapResult(result, true)) as BatchResponse<T>;
+  }
+
+  /** Like `transaction`, but repeats a lost transaction as the client's `runTransaction` does. */
+  runTransaction<T>(work: (tx: DqlitepyTransaction<S>) => Promise<T>, options?: ModeOrOptions): Promise<T> {
+    return this.$client.runTransaction((tx) => work(new DqlitepyTransaction(this.context, tx, 0)), options);
+  }
+}
+
+/** There is no option `cache`, because the writes of other hosts would not clear it. */
+export function drizzle<S extends Schema = Record<string, never>>(
+  client: Client,
+  config: Omit<orm.DrizzleConfig<S>, "cache"> = {},
+): DqlitepyDatabase<S> {
+  checkKeys(config, "schema", "casing", "logger");
+  const logger = config.logger === true ? new orm.DefaultLogger() : config.logger || new orm.NoopLogger();
+  let schema: Context<S>["schema"];
+  if (config.schema) {
+    const { tables, tableNamesMap } = orm.extractTablesRelationalConfig<Tables<S>>(
+      config.schema,
+      orm.createTableRelationsHelpers,
+    );
+    schema = { fullSchema: config.schema, schema: tables, tableNamesMap };
+  }
+  return new DqlitepyDatabase({ client, dialect: new core.SQLiteAsyncDialect({ casing: config.casing }), schema, logger });
+}
+
+/** Applies drizzle-kit's new migrations in one transaction. Several hosts may call it at once. */
+export async function migrate<S extends Schema>(db: DqlitepyDatabase<S>, config: MigrationConfig): Promise<void> {
+  const migrations = readMigrationFiles(config);
+  const table = `"${(config.migrationsTable ?? "__drizzle_migrations").replaceAll('"', '""')}"`;
+  await db.$client.runTransaction(async (tx) => {
+    // The table of Drizzle's other drivers, so that a converted database keeps its history.
+    await tx.execute(`CREATE TABLE IF NOT EXISTS ${table} (id SERIAL PRIMARY KEY, hash text NOT NULL, created_at numeric)`);
+    const { rows } = await tx.execute(`SELECT coalesce(max(created_at), -1) AS latest FROM ${table}`);
+    for (const { sql, hash, folderMillis } of migrations.filter((it) => it.folderMillis > Number(rows[0]?.latest))) {
+      // drizzle-kit switches foreign keys on after the first rebuilt table, which would make the next DROP TABLE fail.
+      for (const part of sql) await tx.executeMultiple(`PRAGMA foreign_keys = OFF; ${part}`);
+      await tx.execute(`INSERT INTO ${table} (hash, created_at) VALUES (?, ?)`, [hash, folderMillis]);
+    }
+  }, "migration");
+}

@@ -1,0 +1,120 @@
+// The dialect for Kysely.
+
+import * as kysely from "kysely";
+import type { Client, Executor, Transaction } from "./client.js";
+import { misuse } from "./errors.js";
+import type { InArgs } from "./format.js";
+
+/** Holds a session only during a transaction. Each use gets a new object. */
+class Connection implements kysely.DatabaseConnection {
+  isMigrating = false;
+  /** The transaction that Kysely has begun. */
+  own?: Transaction;
+  /** The transaction that `runTransaction` begins and ends in Kysely's place. */
+  lent?: Executor;
+  #running?: AbortController;
+
+  constructor(readonly client: Client) {}
+
+  async executeQuery<R>(query: kysely.CompiledQuery, options?: { signal?: AbortSignal }): Promise<kysely.QueryResult<R>> {
+    // Kysely's inflightQueryAbortStrategy decides whether the signal cancels the statement.
+    this.#running = options?.signal && new AbortController();
+    const executor = this.lent ?? this.own ?? this.client;
+    const result = await executor.execute<R>(query.sql, query.parameters as InArgs, { signal: this.#running?.signal });
+    const numAffectedRows = result.rowsAffected < 0 ? undefined : BigInt(result.rowsAffected);
+    return { rows: result.rows, insertId: result.lastInsertRowid, numAffectedRows };
+  }
+
+  async cancelQuery(): Promise<void> {
+    this.#running?.abort();
+  }
+
+  streamQuery(): never {
+    throw misuse("this dialect does not stream: read the rows in pages");
+  }
+}
+
+const modeOf = (settings: kysely.TransactionSettings) => (settings.accessMode === "read only" ? "read" : "write");
+
+/** `db` must be bound to one connection. */
+const connectionOf = <DB>(db: kysely.Kysely<DB>) => db.getExecutor().provideConnection(async (it) => it as Connection);
+
+async function onSavepoint(connection: Connection, command: string, name: string): Promise<void> {
+  await connection.executeQuery(kysely.CompiledQuery.raw(`${command} "${name.replaceAll('"', '""')}"`));
+}
+
+class Adapter extends kysely.SqliteAdapter {
+  get supportsMultipleConnections(): boolean {
+    return true;
+  }
+
+  // The write lock then keeps the migrations of several hosts apart.
+  override get supportsTransactionalDdl(): boolean {
+    return true;
+  }
+
+  override async acquireMigrationLock(db: kysely.Kysely<unknown>): Promise<void> {
+    (await connectionOf(db)).isMigrating = true;
+  }
+}
+
+/** Kysely's `destroy` closes the client. All transactions are serializable, which satisfies each isolation level. */
+export class DqlitepyDialect implements kysely.Dialect {
+  constructor(private readonly client: Client) {}
+
+  createDriver(): kysely.Driver {
+    const { client } = this;
+    const end = async (connection: Connection, how: "commit" | "rollback") => {
+      const { own } = connection;
+      connection.own = undefined;
+      await own?.[how]();
+    };
+    return {
+      init: async () => {},
+      acquireConnection: async () => new Connection(client),
+      async beginTransaction(connection: Connection, settings) {
+        if (connection.own) throw misuse("the connection has a transaction already");
+        if (!connection.lent) connection.own = await client.transaction(connection.isMigrating ? "migration" : modeOf(settings));
+      },
+      commitTransaction: (connection: Connection) => end(connection, "commit"),
+      rollbackTransaction: (connection: Connection) => end(connection, "rollback"),
+      savepoint: (connection: Connection, name) => onSavepoint(connection, "SAVEPOINT", name),
+      rollbackToSavepoint: (connection: Connection, name) => onSavepoint(connection, "ROLLBACK TO", name),
+      releaseSavepoint: (connection: Connection, name) => onSavepoint(connection, "RELEASE", name),
+      releaseConnection: (connection: Connection) => end(connection, "rollback"),
+      destroy: () => client.close(),
+    };
+  }
+
+  createAdapter(): kysely.DialectAdapter {
+    return new Adapter();
+  }
+
+  createQueryCompiler(): kysely.QueryCompiler {
+    return new kysely.SqliteQueryCompiler();
+  }
+
+  createIntrospector(db: kysely.Kysely<unknown>): kysely.DatabaseIntrospector {
+    return new kysely.SqliteIntrospector(db);
+  }
+}
+
+/** Like `db.transaction().execute(work)`, but repeats a lost transaction as the client's `runTransaction` does. */
+export function runTransaction<DB, T>(
+  db: kysely.Kysely<DB>,
+  work: (tx: kysely.Transaction<DB>) => Promise<T>,
+  options?: Parameters<Client["runTransaction"]>[1],
+): Promise<T> {
+  return db.connection().execute(async (bound) => {
+    const connection = await connectionOf(bound);
+    if (connection.own || connection.lent) throw misuse("the connection has a transaction already");
+    try {
+      return await connection.client.runTransaction((tx) => {
+        connection.lent = tx;
+        return bound.transaction().execute(work);
+      }, options);
+    } finally {
+      connection.lent = undefined;
+    }
+  });
+}

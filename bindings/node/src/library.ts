@@ -1,0 +1,171 @@
+// Calls the C library. Whatever can wait runs on its queue, whose descriptor wakes the event loop.
+
+import { fileURLToPath } from "node:url";
+import { promisify } from "node:util";
+import koffi from "koffi";
+import { DatabaseError } from "./errors.js";
+import type { Request } from "./format.js";
+
+export const [RUN, WHOLE, BEGIN, BEGIN_DEFERRED, BEGIN_READ_ONLY, COMMIT, ROLLBACK] = [0, 1, 2, 3, 4, 5, 6];
+export const [NO_ROWS, SCRIPT, SHARED] = [16, 64, 128];
+export const [TRANSACTION_LOST, INTERRUPTED, SETTINGS_LOST] = [103, 104, 106];
+const QUEUE_CAPACITY = 2 ** 20;
+// The layout of dqlitepy_completion.
+const [TOKEN, CODE, SQLITE_CODE, MESSAGE, HANDLE, TAIL, COMPLETION_SIZE] = [0, 8, 12, 16, 24, 48, 56];
+const COMPLETIONS = 64;
+
+const library = koffi.load(fileURLToPath(new URL("../libdqlitepy.so.0", import.meta.url)));
+const declare = (declaration: string) => library.func(declaration.replaceAll("handle", "uint64_t"));
+const C = {
+  queueOpen: declare("int dqlitepy_queue_open(uint64_t capacity, _Out_ handle *queue)"),
+  queueFd: declare("int dqlitepy_queue_fd(handle queue, _Out_ int *fd)"),
+  poll: declare("int dqlitepy_queue_poll(handle queue, void *completions, uint64_t max, void *count)"),
+  cancel: declare("int dqlitepy_queue_cancel(handle queue, uint64_t token)"),
+  open: declare("int dqlitepy_queue_session_open_uri(handle queue, uint64_t token, const char *uri)"),
+  request: declare("int dqlitepy_queue_session_request(handle, uint64_t token, handle, int how, void *, uint64_t size)"),
+  close: declare("int dqlitepy_queue_session_close(handle queue, uint64_t token, handle session)"),
+  closeNow: declare("int dqlitepy_session_close(handle session)"),
+  mayRepeat: declare("int dqlitepy_session_may_repeat(handle, unsigned int attempts, uint64_t ms, _Out_ int *repeat)"),
+  shutdown: declare("int dqlitepy_shutdown()"),
+  lastError: declare("void *dqlitepy_last_error()"),
+  codeName: declare("const char *dqlitepy_code_name(int code)"),
+  sqliteCodeName: declare("const char *dqlitepy_sqlite_code_name(int code)"),
+  free: declare("void dqlitepy_free(void *memory)"),
+  copy: declare("void memcpy(void *target, void *source, size_t size)"),
+};
+
+interface Completion {
+  code: number;
+  sqliteCode: number;
+  /** The answer, or the error's message. */
+  content: Buffer | string;
+  handle: bigint;
+  tail: number;
+}
+
+function failure(code: number, message: string, sqliteCode = 0, statementIndex?: number): DatabaseError {
+  return new DatabaseError(message, C.sqliteCodeName(sqliteCode) ?? C.codeName(code), code, statementIndex);
+}
+
+function takeText(pointer: bigint): string {
+  const text = pointer ? koffi.decode(pointer, "char", -1) : "there is no memory for the error's message";
+  C.free(pointer);
+  return text;
+}
+
+function takeBytes(pointer: bigint, size: number): Buffer {
+  const bytes = Buffer.allocUnsafe(size);
+  if (pointer) {
+    C.copy(bytes, pointer, size);
+    C.free(pointer);
+  }
+  return bytes;
+}
+
+function check(code: number): void {
+  if (code !== 0) throw failure(code, takeText(C.lastError()));
+}
+
+function output<T>(call: (...values: unknown[]) => number, ...values: unknown[]): T {
+  const out = [0];
+  check(call(...values, out));
+  return out[0] as T;
+}
+
+const queue = output<bigint>(C.queueOpen, QUEUE_CAPACITY);
+const pending = new Map<number, (completion: Completion) => void>();
+const [completions, count] = [Buffer.alloc(COMPLETIONS * COMPLETION_SIZE), Buffer.alloc(8)];
+let lastToken = 0;
+
+const poller = koffi.node.poll(output(C.queueFd, queue), { readable: true }, () => {
+  check(C.poll(queue, completions, COMPLETIONS, count));
+  for (let at = 0; at < count.readUInt32LE() * COMPLETION_SIZE; at += COMPLETION_SIZE) {
+    const [token, tail] = [completions.readUIntLE(at + TOKEN, 6), completions.readUIntLE(at + TAIL, 6)];
+    const [code, message] = [completions.readInt32LE(at + CODE), completions.readBigUInt64LE(at + MESSAGE)];
+    pending.get(token)?.({
+      code,
+      sqliteCode: completions.readInt32LE(at + SQLITE_CODE),
+      content: code === 0 ? takeBytes(message, tail) : takeText(message),
+      handle: completions.readBigUInt64LE(at + HANDLE),
+      tail,
+    });
+    pending.delete(token);
+  }
+  // Only a call that is under way keeps the process alive.
+  if (pending.size === 0) poller.unref();
+});
+poller.unref();
+
+const reactions = new WeakMap<AbortSignal, Set<() => void>>();
+
+/** Returns a function that undoes the call. All reactions share a listener, because Node.js warns of more than ten. */
+export function onAbort(signal: AbortSignal | undefined, react: () => void): (() => void) | undefined {
+  if (!signal) return undefined;
+  const all = reactions.get(signal) ?? new Set();
+  if (!reactions.has(signal)) {
+    reactions.set(signal, all);
+    signal.addEventListener("abort", () => all.forEach((it) => void it()), { once: true });
+  }
+  all.add(react);
+  return () => all.delete(react);
+}
+
+/** Submits at once, so requests on a session run in the order of their calls. */
+async function submit(send: (token: number) => number, signal?: AbortSignal): Promise<Completion> {
+  signal?.throwIfAborted();
+  const token = ++lastToken;
+  check(send(token));
+  const forget = onAbort(signal, () => C.cancel(queue, token));
+  if (pending.size === 0) poller.ref();
+  const done = await new Promise<Completion>((resolve) => pending.set(token, resolve));
+  forget?.();
+  if (done.code === 0) return done;
+  // Any other code says more than the signal does. Above all, an unknown outcome must not look like a call without effect.
+  if (done.code === INTERRUPTED || done.code === TRANSACTION_LOST) signal?.throwIfAborted();
+  throw failure(done.code, done.content as string, done.sqliteCode, done.tail > 0 ? done.tail - 1 : undefined);
+}
+
+export class Session {
+  /** Whether a new leader lacks some of the session's PRAGMAs. */
+  hasLostSettings = false;
+
+  private constructor(private readonly handle: bigint) {}
+
+  static async open(uri: string, signal?: AbortSignal): Promise<Session> {
+    return new Session((await submit((token) => C.open(queue, token, uri), signal)).handle);
+  }
+
+  async request(how: number, request?: Request, signal?: AbortSignal): Promise<Buffer> {
+    try {
+      const send = (token: number) => C.request(queue, token, this.handle, how, request?.bytes ?? null, request?.size ?? 0);
+      return (await submit(send, signal)).content as Buffer;
+    } catch (error) {
+      this.hasLostSettings ||= error instanceof DatabaseError && error.libraryCode === SETTINGS_LOST;
+      throw error;
+    }
+  }
+
+  mayRepeat(attempts: number, elapsedMs: number): boolean {
+    return output(C.mayRepeat, this.handle, attempts, Math.ceil(elapsedMs)) === 1;
+  }
+
+  /** Runs after the session's earlier requests, and rolls back. */
+  async close(): Promise<void> {
+    await submit((token) => C.close(queue, token, this.handle));
+  }
+
+  /** Interrupts the session's requests, and blocks. */
+  closeNow(): void {
+    C.closeNow(this.handle);
+  }
+}
+
+export async function stopNodes(): Promise<void> {
+  // The message belongs to the thread that has made the call.
+  const code = await promisify(C.shutdown.async)();
+  if (code !== 0) throw failure(code, "a node has not stopped in order; its log has the reason");
+}
+
+export function stopNodesNow(): void {
+  C.shutdown();
+}

@@ -1,0 +1,115 @@
+// Opens clients, and stops their nodes when the process ends.
+
+import { constants } from "node:os";
+import { isMainThread } from "node:worker_threads";
+import { type CallOptions, Client } from "./client.js";
+import { checkChoice, checkKeys, misuse } from "./errors.js";
+import { Answer, type InStatement, type IntMode, Request } from "./format.js";
+import { RUN, Session, stopNodes, stopNodesNow } from "./library.js";
+import { Pool } from "./pool.js";
+
+export interface OpenOptions extends CallOptions {
+  /** Are set in each session before its first statement, such as `{ recursive_triggers: true }`. */
+  pragmas?: Readonly<Record<string, string | number | boolean>>;
+  /** Default: "auto". */
+  intMode?: IntMode;
+  /** How many single calls, and how many transactions, run at once. Others wait for their turn. Default: 16. */
+  concurrency?: number;
+}
+
+const clients = new Map<Client, Pool[]>();
+const starts = new Set<Promise<unknown>>();
+let stopping: Promise<void> | undefined;
+let watchesExit = false;
+
+/** Starts the node that `uri` names (docs/using/open.md), without waiting for other hosts. */
+export async function open(uri: string, options: OpenOptions = {}): Promise<Client> {
+  checkKeys(options, "pragmas", "intMode", "concurrency", "signal");
+  const { pragmas = {}, intMode = "auto", concurrency = 16, signal } = options;
+  checkChoice("intMode", intMode, ["auto", "bigint"]);
+  if (!Number.isInteger(concurrency) || concurrency < 1) throw new RangeError("concurrency must be an integer above 0");
+  const [place, settings] = [absolute(uri), Object.entries(pragmas).map(setting)];
+  if (stopping) throw misuse("shutdown is under way");
+  watchExit();
+  const connect = (signal?: AbortSignal) => openSession(place, settings, signal);
+  const [calls, transactions] = [new Pool(concurrency, connect), new Pool(concurrency, connect)];
+  const client: Client = new Client(intMode, calls, transactions, () => clients.delete(client));
+  const start = Session.open(place, signal).then((session) => session.close());
+  clients.set(client, [calls, transactions]);
+  starts.add(start);
+  try {
+    await start;
+    return client;
+  } catch (error) {
+    clients.delete(client);
+    throw error;
+  } finally {
+    starts.delete(start);
+  }
+}
+
+/** Closes all clients, hands the leadership over, and stops the process's nodes. A later `open` starts its node again. */
+export function shutdown(): Promise<void> {
+  stopping ??= Promise.allSettled([...starts, ...[...clients.keys()].map((client) => client.close())])
+    .then(stopNodes)
+    .finally(() => {
+      stopping = undefined;
+    });
+  return stopping;
+}
+
+/** Sessions open on demand, and after a chdir a relative path would name another directory. */
+function absolute(uri: string): string {
+  if (typeof uri !== "string" || uri.includes("\0")) throw new TypeError("the URI must be a string without NUL");
+  const quote = (text: string) => text.replace(/[%?#]/g, encodeURIComponent);
+  const [path = "", ...rest] = uri.startsWith("file:") ? uri.slice("file:".length).split("?") : [quote(uri)];
+  if (path === "" || /^(\/|%2f)/i.test(path)) return uri;
+  let keys = rest.join("?").split("&");
+  // The library refuses a folder that means nothing, and cannot see that a bare name had none.
+  if (!/\/|%2f/i.test(path)) keys = [...keys.filter((key) => !key.startsWith("alias=")), "alias=yes"];
+  return `file://${quote(process.cwd())}/${path}?${keys.join("&")}`;
+}
+
+function setting([name, value]: [string, unknown]): [name: string, sql: string] {
+  if (!/^\w+$/.test(name) || !["string", "number", "boolean"].includes(typeof value)) {
+    throw new TypeError(`the PRAGMA ${name} needs a plain name, and a string, a number or a boolean`);
+  }
+  return [name, `PRAGMA ${name} = '${String(typeof value === "boolean" ? Number(value) : value).replaceAll("'", "''")}'`];
+}
+
+async function openSession(uri: string, settings: [string, string][], signal?: AbortSignal): Promise<Session> {
+  const session = await Session.open(uri, signal);
+  const run = async (statement: InStatement) =>
+    new Answer(await session.request(RUN, new Request([statement]), signal), "auto").result("array").rows;
+  try {
+    for (const [name, sql] of settings) {
+      // SQLite ignores a PRAGMA that it does not know.
+      const found = await run({ sql: "SELECT 1 FROM pragma_pragma_list WHERE name = lower(?)", args: [name] });
+      if (found.length === 0) throw misuse(`there is no PRAGMA ${name}`);
+      await run(sql);
+    }
+    return session;
+  } catch (error) {
+    await session.close();
+    throw error;
+  }
+}
+
+/** The library hands over at an exit. Node.js ends without one after a signal that has no listener. */
+function watchExit(): void {
+  if (watchesExit) return;
+  watchesExit = true;
+  // No transaction can continue, so the handover must not wait for one.
+  const closeSessions = () => [...clients.values()].flat().forEach((pool) => void pool.closeNow());
+  process.on("exit", closeSessions);
+  for (const signal of isMainThread ? (["SIGINT", "SIGTERM"] as const) : []) {
+    // This listener runs first and is gone by then, because other packages also count the listeners.
+    process.prependOnceListener(signal, () => {
+      if (process.listenerCount(signal) > 0) return;
+      closeSessions();
+      stopNodesNow();
+      process.kill(process.pid, signal);
+      process.exit(128 + constants.signals[signal]); // a container's first process survives its own signal
+    });
+  }
+}

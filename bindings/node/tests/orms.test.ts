@@ -1,0 +1,175 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { setImmediate } from "node:timers/promises";
+import { DatabaseError } from "dqlitepy";
+import { drizzle, migrate } from "dqlitepy/drizzle";
+import { DqlitepyDialect, runTransaction } from "dqlitepy/kysely";
+import { eq, relations, sql } from "drizzle-orm";
+import { blob, integer, sqliteTable, text } from "drizzle-orm/sqlite-core";
+import { type Generated, Kysely, Migrator, sql as raw } from "kysely";
+import { column, drizzleFolder, fresh } from "./support.js";
+
+const TABLES = [
+  "CREATE TABLE owner (id INTEGER PRIMARY KEY, name TEXT UNIQUE)",
+  "CREATE TABLE pet (id INTEGER PRIMARY KEY, owner REFERENCES owner ON DELETE CASCADE, tame, photo)",
+  "CREATE TABLE toy (pet REFERENCES pet ON DELETE CASCADE)",
+];
+const FILL = ["INSERT INTO owner VALUES (1, 'Ada')", "INSERT INTO pet (id, owner) VALUES (1, 1)", "INSERT INTO toy VALUES (1)"];
+const COUNTS = "SELECT count(*) FROM owner UNION ALL SELECT count(*) FROM pet UNION ALL SELECT count(*) FROM toy";
+const rebuild = (name: string, at: number) => [
+  TABLES[at]?.replace(name, `__new_${name}`) as string,
+  `INSERT INTO __new_${name} SELECT * FROM ${name}`,
+  `DROP TABLE ${name}`,
+  `ALTER TABLE __new_${name} RENAME TO ${name}`,
+];
+
+const owner = sqliteTable("owner", { id: integer().primaryKey(), name: text() });
+const pet = sqliteTable("pet", {
+  id: integer().primaryKey(),
+  owner: integer(),
+  tame: integer({ mode: "boolean" }),
+  photo: blob({ mode: "buffer" }),
+});
+const schema = {
+  owner,
+  pet,
+  pets: relations(owner, ({ many }) => ({ pets: many(pet) })),
+  keeper: relations(pet, ({ one }) => ({ keeper: one(owner, { fields: [pet.owner], references: [owner.id] }) })),
+};
+
+test("Drizzle maps rows alike in single queries and in a batch", async () => {
+  const db = drizzle(await fresh(), { schema });
+  await db.$client.batch(TABLES);
+  const [ada, cat] = [
+    { id: 7, name: "Ada" },
+    { id: 1, owner: 7, tame: true, photo: Buffer.from([0]) },
+  ];
+  assert.equal((await db.insert(owner).values(ada)).lastInsertRowid, 7n);
+  assert.deepEqual(await db.insert(pet).values(cat).returning(), [cat]);
+  const queries = [
+    db.select().from(owner).leftJoin(pet, eq(pet.owner, owner.id)),
+    db.select().from(owner).leftJoin(pet, sql`0`),
+    db.query.owner.findFirst({ with: { pets: { columns: { tame: true } } } }),
+    db.query.owner.findFirst({ where: sql`0` }),
+    db.query.owner.findMany(),
+    db.all(sql`SELECT * FROM owner`),
+    db.get(sql`SELECT * FROM owner`),
+    db.get(sql`SELECT * FROM owner WHERE 0`),
+    db.values(sql`SELECT * FROM owner`),
+  ] as const;
+  const joined = [[{ owner: ada, pet: cat }], [{ owner: ada, pet: null }], { ...ada, pets: [{ tame: true }] }];
+  const expected = [...joined, undefined, [ada], [ada], ada, undefined, [[7, "Ada"]]];
+  assert.deepEqual(await Promise.all(queries), expected);
+  assert.deepEqual(await db.batch(queries), expected);
+  const prepared = db
+    .select()
+    .from(owner)
+    .where(eq(owner.id, sql.placeholder("id")))
+    .prepare();
+  assert.deepEqual([await prepared.get({ id: 7 }), await prepared.get({ id: 8 }), await db.$count(pet)], [ada, undefined, 1]);
+  const error = await db.insert(owner).values({ name: "Ada" }).catch(DatabaseError.find);
+  assert.equal((error as DatabaseError).code, "SQLITE_CONSTRAINT_UNIQUE");
+});
+
+test("Drizzle's transactions nest, and end with their functions", async () => {
+  const db = drizzle(await fresh());
+  await db.$client.batch(TABLES);
+  const leaked = await db.transaction(async (tx) => {
+    await tx.insert(owner).values({ id: 1 });
+    await assert.rejects(
+      tx.transaction(async (inner) => inner.insert(owner).values({ id: 2 }).then(inner.rollback)),
+      /Rollback/,
+    );
+    await tx.transaction((inner) => inner.insert(owner).values({ id: 3 }));
+    assert.equal(await db.$count(owner), 0);
+    return tx;
+  });
+  await assert.rejects(leaked.insert(owner).values({ id: 4 }));
+  await assert.rejects(
+    db.runTransaction(async (tx) => tx.insert(owner).values({ id: 5 }).then(tx.rollback)),
+    /Rollback/,
+  );
+  assert.deepEqual(await column(db.$client, "SELECT id FROM owner"), [1, 3]);
+});
+
+test("Drizzle's migrations run once, whole, and keep the children of rebuilt tables", async () => {
+  const db = drizzle(await fresh());
+  // drizzle-kit switches foreign keys on again after the first table.
+  const second = ["PRAGMA foreign_keys=OFF", ...rebuild("owner", 0), "PRAGMA foreign_keys=ON", ...rebuild("pet", 1)];
+  await migrate(db, drizzleFolder([...TABLES, ...FILL]));
+  await assert.rejects(migrate(db, drizzleFolder([], second, ["DELETE FROM toy", "WRONG"])), /syntax/);
+  const config = drizzleFolder([], second);
+  await Promise.all([migrate(db, config), migrate(db, config), migrate(db, config)]);
+  assert.deepEqual(await column(db.$client, `${COUNTS} UNION ALL SELECT count(*) FROM __drizzle_migrations`), [1, 1, 1, 2]);
+  await migrate(db, drizzleFolder([], [], ["DELETE FROM owner"]));
+  assert.deepEqual(await column(db.$client, COUNTS), [0, 0, 0]);
+});
+
+async function withKysely() {
+  const client = await fresh();
+  return {
+    client,
+    db: new Kysely<{ owner: { id: Generated<number>; name: string | null } }>({ dialect: new DqlitepyDialect(client) }),
+  };
+}
+
+test("Kysely reports changes, and its transactions end with their functions", async () => {
+  const { client, db } = await withKysely();
+  await client.batch(TABLES);
+  const add = (it: typeof db, id: number) => it.insertInto("owner").values({ id }).executeTakeFirstOrThrow();
+  assert.deepEqual({ ...(await add(db, 1)) }, { insertId: 1n, numInsertedOrUpdatedRows: 1n });
+  assert.equal((await db.updateTable("owner").set({ name: "Ada" }).executeTakeFirstOrThrow()).numUpdatedRows, 1n);
+  assert.deepEqual(await db.selectFrom("owner").selectAll().execute(), [{ id: 1, name: "Ada" }]);
+  type Work = (tx: typeof db) => Promise<unknown>;
+  for (const transact of [(work: Work) => db.transaction().execute(work), (work: Work) => runTransaction(db, work)]) {
+    let late: Promise<unknown> | undefined;
+    const failing = async (tx: typeof db) => {
+      late = assert.rejects(
+        add(tx, 2)
+          .then(() => setImmediate())
+          .then(() => add(tx, 3))
+          .then(() => add(tx, 4)),
+      );
+      await add(tx, 1);
+    };
+    await assert.rejects(transact(failing), { code: "SQLITE_CONSTRAINT_PRIMARYKEY" });
+    await late;
+  }
+  await assert.rejects(
+    db
+      .transaction()
+      .setAccessMode("read only")
+      .execute((tx) => add(tx, 5)),
+    { code: "SQLITE_READONLY" },
+  );
+  const tx = await db.startTransaction().execute();
+  await add(tx, 6);
+  const inner = await tx.savepoint('a"b').execute();
+  await add(inner, 7);
+  await inner.rollbackToSavepoint('a"b').execute();
+  await tx.commit().execute();
+  await runTransaction(db, (it) => add(it, 8));
+  assert.deepEqual(await column(client, "SELECT id FROM owner ORDER BY id"), [1, 6, 8]);
+  await db.destroy();
+  assert.ok(client.closed);
+});
+
+test("Kysely's migrations run once, whole, and keep the children of rebuilt tables", async () => {
+  const { client, db } = await withKysely();
+  const run = (...steps: string[][]) => {
+    const migrations = steps.map((statements) => ({
+      async up(tx: Kysely<unknown>) {
+        for (const it of statements) await raw.raw(it).execute(tx);
+      },
+    }));
+    return new Migrator({
+      db,
+      provider: { getMigrations: async () => Object.fromEntries(migrations.entries()) },
+    }).migrateToLatest();
+  };
+  const steps = [[...TABLES, ...FILL], rebuild("owner", 0), ["PRAGMA foreign_keys = OFF", ...rebuild("pet", 1)]];
+  assert.match(String((await run(...steps, ["WRONG"])).error), /syntax/);
+  const outcomes = await Promise.all([run(...steps), run(...steps), run(...steps)]);
+  assert.deepEqual(outcomes.map((it) => it.error ?? it.results?.length).sort(), [0, 0, 3]);
+  assert.deepEqual(await column(client, COUNTS), [1, 1, 1]);
+});

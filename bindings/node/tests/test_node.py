@@ -1,0 +1,141 @@
+"""The npm package, packed and then installed outside the checkout.
+
+DQLITEPY_TEST_SEED changes the seeds of the comparison with better-sqlite3 and of the bank.
+"""
+
+import json
+import re
+import shutil
+import signal
+import subprocess
+from contextlib import ExitStack
+
+import libdqlitepy
+import pytest
+from support import ROOT, free_address, nodejs, wait_until
+from support.banks import run_bank
+from support.seeds import chosen_seed
+
+# One worker builds the package once.
+pytestmark = [pytest.mark.needs("node", "npm", "registries", nodejs.TOOLS), pytest.mark.xdist_group("node")]
+SAMPLES = re.findall(r"```js\n(.*?)```", (ROOT / "docs/using/node.md").read_text(), re.DOTALL)
+
+
+def run(*command, cwd):
+    result = subprocess.run(command, cwd=cwd, capture_output=True, text=True, timeout=600, check=False)
+    assert (result.returncode, result.stderr) == (0, ""), result.stdout + result.stderr
+    return result.stdout
+
+
+@pytest.fixture(scope="module")
+def app(tmp_path_factory):
+    """A project with the package and the compiled tests, whose compilation checks the package's types."""
+    folder = tmp_path_factory.mktemp("node")
+    nodejs.install(folder)
+    shutil.copytree(nodejs.PACKAGE / "tests", folder / "src")
+    shutil.copy(nodejs.PACKAGE / "tsconfig.json", folder)
+    run(nodejs.TOOLS / ".bin/tsc", "--declaration", "false", cwd=folder)
+    return folder
+
+
+def test_format_and_lints():
+    subprocess.run([nodejs.TOOLS / ".bin/biome", "check", "--error-on-warnings"], cwd=nodejs.PACKAGE, check=True)
+
+
+def test_the_lock_file_names_no_registry():
+    packages = json.loads((nodejs.PACKAGE / "package-lock.json").read_text())["packages"]
+    assert [name for name, it in packages.items() if name and ("resolved" in it or "integrity" not in it)] == []
+
+
+@pytest.mark.parametrize("name", ["client", "orms"])
+def test_the_tests_in_typescript(app, tmp_path, name):
+    assert re.search(
+        r"# pass [1-9]", run("node", "--expose-gc", "--test-reporter=tap", app / f"dist/{name}.test.js", cwd=tmp_path)
+    )
+
+
+def test_the_samples_of_the_guide(app, address, tmp_path):
+    """Each continues the first, and the process must end by itself."""
+    (tmp_path / "drizzle/meta").mkdir(parents=True)
+    (tmp_path / "drizzle/meta/_journal.json").write_text('{"entries": []}')
+    (app / "sample.js").write_text("".join(SAMPLES).replace("127.0.0.1:9001", address))
+    printed = re.findall(r"console.log.* // (.*)", "".join(SAMPLES))
+    assert [run("node", app / "sample.js", cwd=tmp_path).splitlines() for _ in range(2)] == [printed] * 2 and printed
+
+
+@pytest.mark.needs("better-sqlite3")
+@pytest.mark.parametrize("steps", [1500, pytest.param(15_000, marks=pytest.mark.long)])
+def test_values_and_errors_are_those_of_better_sqlite3(app, tmp_path, steps):
+    codes = run("node", app / "dist/compare.js", nodejs.BETTER_SQLITE3, str(chosen_seed(steps)), str(steps), cwd=tmp_path).split()
+    constraints = {f"SQLITE_CONSTRAINT_{it}" for it in ("CHECK", "DATATYPE", "FOREIGNKEY", "NOTNULL", "PRIMARYKEY", "UNIQUE")}
+    assert {"SQLITE_ERROR", "SQLITE_MISMATCH", *constraints} <= set(codes)
+
+
+@pytest.mark.parametrize("orm", ["drizzle", "kysely"])
+@pytest.mark.parametrize("faults", [3, pytest.param(16, marks=pytest.mark.long)])
+def test_a_bank_outlives_its_leaders(app, tmp_path, orm, faults):
+    print(run_bank(["env", "-C", tmp_path, "node", app / "dist/bank.js", orm], tmp_path, faults, chosen_seed(1)))
+
+
+HOST = """
+import { open } from "dqlitepy";
+const db = await open(process.argv[1]);
+console.log((await db.execute("SELECT 1 AS ready")).rows[0].ready);
+for await (const line of process.stdin) await eval(`(async () => { ${line} })()`).then(() => console.log("done"));
+"""
+ENDINGS = {
+    "nothing left to do": (None, 0),
+    "exit": ("process.exit(3)", 3),
+    "exception": ("throw new Error()", 1),
+    "SIGTERM": ("process.kill(process.pid, 'SIGTERM'); await new Promise(() => setInterval(() => {}, 1000))", -signal.SIGTERM),
+    "own listener": (
+        "const tick = setInterval(() => {}, 1000); process.once('SIGTERM', async () => {"
+        "await db.execute('SELECT 1'); process.exit(4) }); process.kill(process.pid, 'SIGTERM')",
+        4,
+    ),
+}
+
+
+PIPES = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "bufsize": 0}
+
+
+def start_pair(stack, app, tmp_path, keys=""):
+    """Returns the processes of the leader and of the other host."""
+    addresses, hosts = [free_address(), free_address()], {}
+    for address in addresses:
+        uri = f"file:app.db?dir={tmp_path}/{address}&address={address}&cluster={','.join(addresses)}&sticky_leader=yes{keys}"
+        command = ["node", "--input-type=module", "-e", HOST, uri]
+        hosts[address] = stack.enter_context(subprocess.Popen(command, cwd=app, **PIPES))
+        stack.callback(hosts[address].kill)
+    assert [host.stdout.readline() for host in hosts.values()] == [b"1\n"] * 2
+    with libdqlitepy.Client(addresses) as client:
+        wait_until(lambda: [member.role for member in client.cluster()] == [libdqlitepy.VOTER] * 2)
+        return hosts.pop(client.leader()), *hosts.values()
+
+
+def tell(host, code):
+    host.stdin.write(f"{code}\n".encode())
+    return host.stdout.readline().decode().strip()
+
+
+@pytest.mark.parametrize("ending", ENDINGS)
+def test_a_process_ends_inside_a_transaction_and_hands_over(app, tmp_path, ending):
+    """One of two hosts can continue only if the other has stopped in order."""
+    code, status = ENDINGS[ending]
+    with ExitStack() as stack:
+        leader, other = start_pair(stack, app, tmp_path)
+        assert tell(leader, "globalThis.tx = await db.transaction(); await tx.execute('CREATE TABLE t (a)')") == "done"
+        if code:
+            tell(leader, code)
+        leader.stdin.close()
+        assert leader.wait(120) == status
+        assert tell(other, "await db.execute('CREATE TABLE t (a)')") == "done"
+
+
+def test_an_unknown_outcome_is_not_repeated(app, tmp_path):
+    with ExitStack() as stack:
+        leader, other = start_pair(stack, app, tmp_path, "&timeout_ms=10000")
+        assert tell(leader, "await db.execute('CREATE TABLE t (a)')") == "done"
+        write = f"async (tx) => {{ runs++; await tx.execute('INSERT INTO t VALUES (1)'); process.kill({other.pid}, 'SIGSTOP') }}"
+        code = f"let runs = 0; await db.runTransaction({write}).catch((error) => console.log(error.code, runs))"
+        assert tell(leader, code) == "DQLITEPY_UNKNOWN 1"
