@@ -319,22 +319,28 @@ unsafe extern "C" fn glue_statements_release(state: &mut Statements, stmt: State
 
 /// Returns the limits of an attempt to run a statement whose parameters are bound. Needs the connection's mutex.
 #[unsafe(no_mangle)]
-unsafe extern "C" fn glue_statements_admit(state: &mut Statements, stmt: Statement, is_behind: bool) -> Limits {
+unsafe extern "C" fn glue_statements_admit(
+    state: &mut Statements,
+    stmt: Statement,
+    is_behind: bool,
+    is_unlocked: bool,
+) -> Limits {
     or_default(|| {
         // SAFETY: the glue passes a statement of this connection. Its text is not used after it was compiled again.
         unsafe {
             let sql = text_of(stmt).to_bytes();
+            let works_on_rows = text::works_on_rows(text::from_verb(sql));
             if sql.len() > admission::LARGEST_ROW as usize
-                || !text::works_on_rows(text::from_verb(sql))
+                || !(works_on_rows || admission::is_short_pragma(sql))
                 || state.backoff.skips(sql, is_behind)
             {
                 return None;
             }
             let facts = state.facts(stmt);
-            let limits = facts.limits()?;
+            let limits = facts.limits(is_unlocked).filter(|_| works_on_rows || !facts.writes)?;
             // After ANALYZE, and with LIKE, each new parameter may expire the plan.
             match facts.is_expired {
-                true => glue_sqlite_recompile(stmt).then(|| state.facts(stmt).limits())?,
+                true => glue_sqlite_recompile(stmt).then(|| state.facts(stmt).limits(is_unlocked))?,
                 false => Some(limits),
             }
         }

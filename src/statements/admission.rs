@@ -3,22 +3,65 @@
 //! A statement on rows gets an *attempt* if none of its instructions can take long. The attempt is rolled back when it exceeds its
 //! budget, meets a large value or needs the disk. A statement that controls a transaction cannot be rolled back, so it runs only if
 //! its transaction is small.
+//!
+//! The steps of *search tables* (FTS and R-Tree) and of functions on large values have a less certain cost. Such reads get an attempt
+//! only on their caller's thread and without the loop lock, where they cannot hold up the node.
 
-use super::hash;
+use super::{hash, text};
 
-/// The limit in bytes for requests, and for the values of writes that call no function.
+/// The limit in bytes for requests, and for the values of statements that call no function.
 pub(crate) const LARGEST_ROW: u32 = 64 * 1024;
 /// The limit for other values. At this size LIKE takes up to 10 ms, and most functions 0.1 ms.
 const LARGEST_VALUE: u32 = 16 * 1024;
+/// The limit without the loop lock, for reads that use neither patterns nor search tables.
+const LARGEST_UNLOCKED: u32 = 128 * 1024;
 /// SQLite checks the length of a constant once at most, and uses NULL instead of a blob above the limit.
 const LARGEST_CONSTANT: u32 = LARGEST_VALUE / 2;
 /// SQLite can be stopped only at jumps, so a program may run through all its instructions. Each costs 1, plus its `function_cost`.
 const HIGHEST_COST: u16 = 2000;
+const PATTERN_COST: u16 = 100;
 /// The budget, in hundreds of instructions. Longer reads gain from other processors, but only one write runs at a time.
 const READ_BUDGET: u32 = 40;
 const WRITE_BUDGET: u32 = 160;
+/// The instructions of a search table's own statements count too, and interrupt.c charges for every twenty.
+const SEARCH_BUDGET: u32 = 800;
 /// Committing or rolling back this many pages takes less than a millisecond.
 pub(crate) const MANY_PAGES: u32 = 256;
+
+/// PRAGMAs that do their work while they are compiled, or read only the first page.
+const SHORT_PRAGMAS: [&str; 26] = [
+    "application_id",
+    "cache_size",
+    "collation_list",
+    "compile_options",
+    "data_version",
+    "database_list",
+    "defer_foreign_keys",
+    "dqlitepy_busy_timeout",
+    "dqlitepy_column_info",
+    "dqlitepy_foreign_keys",
+    "dqlitepy_spare",
+    "encoding",
+    "foreign_key_list",
+    "foreign_keys",
+    "freelist_count",
+    "index_info",
+    "index_list",
+    "index_xinfo",
+    "page_count",
+    "page_size",
+    "query_only",
+    "recursive_triggers",
+    "schema_version",
+    "table_info",
+    "table_xinfo",
+    "user_version",
+];
+
+/// Returns true if the statement is a PRAGMA that may get an attempt, unless it writes.
+pub(crate) fn is_short_pragma(sql: &[u8]) -> bool {
+    text::is_one_of_pragmas(sql, &SHORT_PRAGMAS)
+}
 
 /// Describes a compiled statement, including its triggers and views, and its connection.
 #[derive(Clone, Copy, Default)]
@@ -30,14 +73,18 @@ pub(crate) struct Facts {
     largest_constant: u32,
     /// The size of the savepoints' journal, or `u32::MAX` if that is a file.
     journal_pages: u32,
-    writes: bool,
+    pub(crate) writes: bool,
     pub(crate) is_expired: bool,
-    /// It uses a virtual table or an extension's collation. These may not stop, or may ignore a failure.
+    /// It uses an extension's collation, or a virtual table that is no search table. These may not stop, or may ignore a failure.
     uses_foreign_code: bool,
+    uses_search_tables: bool,
     /// It uses a temporary or attached database. These are files, and their commits cannot be taken back.
     uses_other_databases: bool,
-    /// Writes and commits involve hooks, virtual tables or other running statements.
+    /// Writes and commits involve hooks, other running statements, or the work of a virtual table.
     has_foreign_work: bool,
+    /// Such tables may write their pending changes at a savepoint, at a commit, or when they are read.
+    has_changed_virtual_tables: bool,
+    /// A database is attached, or the temporary one has content.
     has_other_databases: bool,
     /// A commit would move pages to shrink the database.
     vacuums: bool,
@@ -51,15 +98,17 @@ pub(crate) struct Limits {
     largest_value: u32,
     /// The statement calls functions, so it can be slow within its budget.
     is_timed: bool,
+    /// The statement reads search tables, and must not run with the loop lock.
+    searches: bool,
 }
 
 /// `is_known` is false for the functions of extensions.
 pub(crate) fn function_cost(name: &[u8], is_known: bool) -> u16 {
     match name {
         _ if !is_known => HIGHEST_COST,
-        // The first three take quadratic time, and the last compiles any text.
-        b"json_patch" | b"jsonb_patch" | b"json_pretty" | b"dqlitepy_describe" => HIGHEST_COST,
-        b"like" | b"glob" | b"regexp" => 100,
+        // The first four take quadratic time, and the last compiles any text.
+        b"json_patch" | b"jsonb_patch" | b"json_pretty" | b"snippet" | b"dqlitepy_describe" => HIGHEST_COST,
+        b"like" | b"glob" | b"regexp" => PATTERN_COST,
         _ => 4,
     }
 }
@@ -69,28 +118,49 @@ impl Facts {
         !self.has_foreign_work && self.journal_pages < MANY_PAGES
     }
 
-    /// Judges a statement that reads or changes rows.
-    pub(crate) fn limits(&self) -> Option<Limits> {
+    /// A search table that is stopped in a write cannot be rolled back alone.
+    fn may_search(&self) -> bool {
+        !self.writes && !self.has_foreign_work && !self.has_changed_virtual_tables
+    }
+
+    fn largest_value(&self, is_unlocked: bool) -> u32 {
+        match self.function_cost {
+            _ if self.uses_search_tables => LARGEST_VALUE,
+            cost if is_unlocked && cost < PATTERN_COST.into() => LARGEST_UNLOCKED,
+            0 => LARGEST_ROW,
+            _ => LARGEST_VALUE,
+        }
+    }
+
+    /// Judges a statement that reads or changes rows. `is_unlocked`: it is a read, and its thread does not hold the loop lock.
+    pub(crate) fn limits(&self, is_unlocked: bool) -> Option<Limits> {
+        let searches = self.uses_search_tables;
+        let uses_files = self.uses_other_databases && (self.writes || self.has_other_databases);
         let is_short = self.instructions.saturating_add(self.function_cost) <= HIGHEST_COST.into()
             && self.largest_constant <= LARGEST_CONSTANT
             && !self.uses_foreign_code
-            && !self.uses_other_databases
+            && !uses_files
+            && (!searches || self.may_search())
             && (!self.writes || self.may_write());
-        let is_timed = self.function_cost > 0;
         is_short.then_some(Limits {
-            budget: if self.writes { WRITE_BUDGET } else { READ_BUDGET },
-            largest_value: if self.writes && !is_timed {
-                LARGEST_ROW
-            } else {
-                LARGEST_VALUE
+            budget: match (self.writes, searches) {
+                (true, _) => WRITE_BUDGET,
+                (false, true) => SEARCH_BUDGET,
+                (false, false) => READ_BUDGET,
             },
-            is_timed,
+            largest_value: self.largest_value(is_unlocked),
+            is_timed: self.function_cost > 0 || searches,
+            searches,
         })
     }
 
     /// Judges a statement that controls a transaction with so many changed pages.
     pub(crate) fn is_small_transaction(&self, pages: u32) -> bool {
-        pages < MANY_PAGES && self.may_write() && !self.has_other_databases && !self.vacuums
+        pages < MANY_PAGES
+            && self.may_write()
+            && !self.has_changed_virtual_tables
+            && !self.has_other_databases
+            && !self.vacuums
     }
 }
 

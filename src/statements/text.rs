@@ -48,6 +48,11 @@ pub(crate) fn is_pragma(sql: &[u8], name: &[u8]) -> bool {
         })
 }
 
+/// Like `is_pragma`, for several names.
+pub(super) fn is_one_of_pragmas(sql: &[u8], names: &[&str]) -> bool {
+    pragma_name(sql).is_some_and(|it| names.iter().any(|name| it.eq_ignore_ascii_case(name.as_bytes())))
+}
+
 #[cold]
 fn pragma_name(sql: &[u8]) -> Option<&[u8]> {
     let mut tokens = Tokens::new(from_verb(sql));

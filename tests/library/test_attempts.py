@@ -28,6 +28,12 @@ SCHEMA = [
     "CREATE TABLE child (id INTEGER PRIMARY KEY, n REFERENCES t DEFERRABLE INITIALLY DEFERRED, filling)",
     "CREATE TRIGGER logs AFTER DELETE ON t BEGIN INSERT INTO log (n) VALUES (old.n); END",
     f"{NUMBERS.format(ROWS)} INSERT INTO t SELECT i, i, zeroblob(1500) FROM s",
+    "CREATE VIRTUAL TABLE doc USING fts5(body)",
+    "CREATE VIRTUAL TABLE old USING fts4(body)",
+    "CREATE VIRTUAL TABLE place USING rtree(id, x0, x1)",
+    "INSERT INTO doc SELECT 'all w' || (id % 40) FROM t",
+    "INSERT INTO old SELECT body FROM doc",
+    "INSERT INTO place SELECT id, id, id + 1 FROM t",
 ]
 SOME = "id BETWEEN :key AND :key + 3"
 STATEMENTS = {
@@ -52,6 +58,16 @@ STATEMENTS = {
     f"UPDATE t SET n = changes() + {LATE} WHERE {SOME}": 2,
     "DELETE FROM child": 2,
     f"SELECT id, n, {LATE} FROM t WHERE {SOME}": 3,
+    # FTS keeps these changes in memory, while the attempts of other statements come and go.
+    "INSERT INTO doc VALUES (printf('all w%d %.*c', :key % 40, :size, 'x'))": 2,
+    "INSERT INTO old VALUES ('all w' || (:key % 40))": 1,
+    "INSERT INTO place VALUES (NULL, :key, :key + 2)": 1,
+    "DELETE FROM doc WHERE rowid = :key": 0.5,
+    "SELECT rowid, length(body), rank FROM doc(iif(:steps = 1, 'w' || (:key % 40), 'all')) ORDER BY rank": 2,
+    "SELECT rowid FROM old WHERE old MATCH iif(:steps = 1, 'w' || (:key % 40), 'all')": 1,
+    "SELECT a.id, count(*) FROM place a, place b WHERE a.x0 BETWEEN :key AND :key + :steps AND b.x0 < a.x0 GROUP BY 1": 1,
+    "SELECT id, filling FROM t WHERE id = :key": 1,
+    "PRAGMA index_list(log)": 0.5,
     "BEGIN": 3,
     "BEGIN IMMEDIATE": 3,
     "COMMIT": 3,
@@ -113,6 +129,8 @@ class Pair:
         self.run("ROLLBACK")
         for table in ("t", "log", "child"):
             self.run(f"SELECT id, n, length(filling) FROM {table}")
+        for table in ("doc('all')", "old('all')", "place"):
+            self.run(f"SELECT rowid, * FROM {table}")
         self.run("PRAGMA integrity_check")
 
 
@@ -170,6 +188,18 @@ def test_a_failed_write_changes_nothing_wherever_it_runs(pair, sql):
             pair.ours.execute(text)
         left = "SELECT n FROM typed UNION ALL SELECT n FROM plain UNION ALL SELECT n FROM indexed"
         assert outcome(pair.ours, left, {}) == ([(1,)], True)
+
+
+@pytest.mark.parametrize("conflict", ["ROLLBACK", "ABORT", "FAIL"])
+def test_search_tables_follow_the_fate_of_their_transaction(pair, conflict):
+    for _ in range(2):
+        pair.run("BEGIN")
+        for table in ("doc VALUES ('all new')", "old VALUES ('all new')", "place VALUES (NULL, 1, 2)"):
+            pair.run(f"INSERT INTO {table}")
+        pair.run(f"UPDATE t SET n = n + {LATE} WHERE {SOME}", key=5, steps=2000)
+        pair.run(f"INSERT OR {conflict} INTO t VALUES (1000, 1, 1), (1, 1, 1)")
+        pair.run("INSERT INTO doc VALUES ('all later')")
+        pair.check()
 
 
 def test_a_full_database_ends_the_transaction_of_a_statement_without_a_journal(pair):

@@ -168,7 +168,7 @@ bool glue_statement_controls_transaction(sqlite3_stmt *stmt)
 	return stmt->verb > SET;
 }
 
-struct glue_attempt_limits glue_statements_admit(struct glue_statements *state, sqlite3_stmt *stmt, bool is_behind)
+struct glue_attempt_limits glue_statements_admit(struct glue_statements *state, sqlite3_stmt *stmt, bool is_behind, bool is_unlocked)
 {
 	return (struct glue_attempt_limits){ .budget = stmt->verb <= SET && chance(stmt->conn->in_transaction ? 600 : 900) };
 }
