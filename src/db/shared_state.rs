@@ -15,8 +15,8 @@ use crate::sys;
 /// therefore cause other clients to send requests too.
 const LONGEST_WAIT: Duration = Duration::from_micros(50);
 
-/// Attaches `conn` to the shared memory of the connected node, if this process can read that memory. `Conn::unchanged_version` can
-/// then detect database changes without a request.
+/// Attaches `conn` to the shared memory of the connected node, if this process can read that memory. `Conn::unchanged_version` and
+/// `Conn::is_current` then need no request.
 pub(super) fn watch(conn: &mut Conn, deadline: Instant) -> Result<(), Broken> {
     if !conn.may_locate_shared_state() {
         return Ok(());

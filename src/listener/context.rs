@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use socket2::Socket;
 
 use crate::log;
+use crate::net::is_worker;
 use crate::sys::{self, Epoll};
 use crate::tls::{Reason, Tls};
 
@@ -26,6 +27,11 @@ pub(super) struct Told {
 /// user is `nobody`. TLS would not keep these users out, because they can read the node's private key.
 fn is_trusted(user: Option<u32>) -> bool {
     user.is_some_and(|user| user == 0 || (user == sys::user() && user != sys::NOBODY))
+}
+
+/// Returns true if another user has connected to the socket for workers. A firewall may be what keeps that user from the port.
+pub(super) fn poses_as_worker(client: &Socket) -> bool {
+    is_worker(client) && !is_trusted(sys::peer_user(client))
 }
 
 /// The settings and state that all connections of a listener share.
@@ -79,10 +85,10 @@ impl Context {
     }
 
     /// Returns true if the client may connect without TLS: if the node has no TLS, if the cluster is migrating to TLS, or if the
-    /// client is a trusted user on the Unix socket.
+    /// client is a trusted user on the Unix socket of a loopback port.
     pub(super) fn takes_plain(&self, client: &Socket) -> bool {
         let Some(tls) = &self.tls else { return true };
-        let is_neighbour = || client.local_addr().is_ok_and(|address| address.is_unix());
+        let is_neighbour = || client.local_addr().is_ok_and(|address| address.is_unix()) && !is_worker(client);
         tls.accepts_plain() || (is_neighbour() && is_trusted(sys::peer_user(client)))
     }
 

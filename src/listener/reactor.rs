@@ -17,7 +17,7 @@ use crate::tls::Tls;
 
 use super::accept::{Acceptor, Arrival};
 use super::connection::{Connection, Next};
-use super::context::{Context, Told, earliest};
+use super::context::{Context, Told, earliest, poses_as_worker};
 use super::{Closed, ListenerState, Options, reserve};
 
 /// The maximum number of events per call of epoll.
@@ -194,6 +194,7 @@ impl Reactor {
                 Arrival::Nothing => return,
                 Arrival::Vanished => {}
                 Arrival::TurnedAway => self.cx.count_refused(),
+                Arrival::Connection(stream) if poses_as_worker(&stream) => self.cx.count_refused(),
                 Arrival::Connection(stream) => self.admit(stream),
             }
         }

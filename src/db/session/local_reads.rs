@@ -7,9 +7,10 @@ use std::time::{Duration, Instant};
 
 use super::call::Call;
 use super::connection::{Connection, Role};
-use super::failure::Failed;
+use super::failure::{Failed, not_run};
 use super::{Attempt, Changes, Place, Session, pipelined};
 use crate::client::{BootClock, ReadIndex};
+use crate::db::shared_state;
 use crate::db::sql::{Kind as Sql, Statement};
 use crate::error::{Error, Kind, Result};
 use crate::freshness::{self, BootTime, LatestBootTime, OwnCopy, SharedProofs};
@@ -339,7 +340,10 @@ impl OwnCopy for Reader<'_> {
         let (deadline, mut is_confirmed) = (self.deadline, false);
         let mut ask = |session: &mut Session| {
             if let Response::Index { index: index @ 1.. } = session.copy.connection.ask(request, deadline)? {
-                session.copy.connection.conn()?.note_applied(index);
+                let conn = session.copy.connection.conn()?;
+                conn.note_applied(index);
+                shared_state::watch(conn, deadline).map_err(|broken| not_run(&broken))?;
+                conn.note_proof();
                 is_confirmed = true;
             }
             Ok(())
@@ -361,7 +365,7 @@ impl OwnCopy for Reader<'_> {
 
     fn catch_up(&mut self, since: BootTime) -> Result<()> {
         match &self.session.copy.index {
-            Some(index) => index.catch_up(since, self.deadline),
+            Some(index) => index.catch_up(since, self.session.wake(), self.deadline),
             None => Err(freshness::behind("another process runs it")),
         }
     }

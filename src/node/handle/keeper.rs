@@ -84,6 +84,7 @@ impl Keeper {
     pub(crate) fn begin(node: Node, goal: Goal, on_move: impl Fn(&Place) + Send + Sync + 'static) -> Result<Arc<Self>> {
         let dir = node.config.lock().dir.clone();
         node.config.lock().is_shared = false;
+        node.config.lock().has_workers = true;
         let open = || directory::open(&dir).map_err(|error| Error::invalid(format!("dir {}: {error}", dir.display())));
         let keeper = Arc::new(Self {
             node,

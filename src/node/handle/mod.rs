@@ -530,6 +530,7 @@ impl Node {
         let addresses = [&config.address].into_iter().chain(others).cloned().collect();
         Ok(Connector::new(None, addresses)
             .secured(config.tls)
+            .sharing(&config.address.to_string())
             .expecting(target::follow(&config.dir))
             .pinned(config.options.cluster_id))
     }

@@ -143,6 +143,7 @@ impl SharedNode {
             .pinned(options.cluster_id.filter(|_| !options.awaits_members))
             .expecting(self.expected())
             .secured(self.config.tls.clone())
+            .sharing(&self.me.address)
             .with_host_node(Some(self.me.address.clone()))
     }
 
@@ -289,14 +290,14 @@ fn wait_until_serving(
     Ok(Some(me))
 }
 
-/// Connects to the directory's node as any client does, and returns its id and address, and its answer.
+/// Connects to the directory's node as a worker does, and returns its id and address, and its answer.
 pub(super) fn greet(config: &Config) -> Result<(Entry, Introduction)> {
     let me = files::load_info(&config.dir)?.ok_or_else(|| Error::internal("info.yaml is missing"))?;
     let (address, deadline) = (
         Address::parse_peer(&me.address, "address")?,
         Instant::now() + limits::PROBE,
     );
-    let stream = Stream::connect(&address, config.tls.as_deref(), deadline)?;
+    let stream = Stream::connect_as_worker(&address, config.tls.as_deref(), deadline)?;
     introduce(&mut Conn::new(stream), deadline).map(|node| (me, node))
 }
 

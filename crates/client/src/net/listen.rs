@@ -39,6 +39,18 @@ impl ListenSocket {
         addresses.all(peer::finds_listener)
     }
 
+    /// Adds a Unix socket for the processes that share the node at `address`, unless a loopback port has brought one.
+    pub fn admit_workers(&mut self, address: &str) {
+        if !self
+            .sockets
+            .iter()
+            .any(|it| it.local_addr().is_ok_and(|own| own.is_unix()))
+        {
+            self.sockets
+                .extend(neighbour::listen_for_workers(address, BACKLOG).map(Listening));
+        }
+    }
+
     pub fn into_sockets(self) -> Vec<Listening> {
         self.sockets
     }

@@ -11,6 +11,7 @@ mod stream;
 
 pub use addr::{Address, parse_csv};
 pub use listen::{IS_FULL, ListenSocket, Listening, listen};
+pub use neighbour::is_worker;
 pub use peer::peer_user;
 pub use plain::expects_tls;
 pub use secure::{is_tls_mismatch, was_refused};

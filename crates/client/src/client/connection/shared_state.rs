@@ -14,16 +14,29 @@ type CurrentIndex = Box<dyn Fn(Option<Duration>) -> Option<u64> + Send + Sync>;
 pub(super) enum Watch {
     #[default]
     NotAsked,
+    /// Not asked yet, but the node has confirmed that its copy is fresh.
+    Wanted,
     Unavailable,
     Shared(CurrentIndex),
 }
 
 impl Conn {
     /// Returns true if the caller should call `locate_shared_state` to find the node's shared memory. A connection does that only
-    /// once, and only after an earlier read has received a `Response::Version`. A program that reads only once thus avoids a
-    /// useless request.
+    /// once, and only after an earlier read has received a `Response::Version` or a proof. A program that reads only once thus
+    /// avoids a useless request.
     pub fn may_locate_shared_state(&self) -> bool {
-        self.version != 0 && matches!(self.watch, Watch::NotAsked)
+        match self.watch {
+            Watch::NotAsked => self.version != 0,
+            Watch::Wanted => true,
+            Watch::Unavailable | Watch::Shared(_) => false,
+        }
+    }
+
+    /// Records that a request has proven the node's copy fresh, which its shared memory could do from now on.
+    pub fn note_proof(&mut self) {
+        if matches!(self.watch, Watch::NotAsked) {
+            self.watch = Watch::Wanted;
+        }
     }
 
     /// Asks the node for the location of its shared memory. Returns None unless the node is another process on this host.
@@ -55,7 +68,7 @@ impl Conn {
     pub fn unchanged_version(&self, needs_lease: bool) -> Option<u64> {
         let index = match &self.watch {
             Watch::Shared(current_index) => current_index((!needs_lease).then_some(Duration::MAX)),
-            Watch::NotAsked | Watch::Unavailable => self.stream.settled(needs_lease),
+            Watch::NotAsked | Watch::Wanted | Watch::Unavailable => self.stream.settled(needs_lease),
         };
         index.filter(|index| *index == self.version)
     }
@@ -72,7 +85,7 @@ impl Conn {
     pub fn is_current(&self, age: Option<Duration>) -> bool {
         match &self.watch {
             Watch::Shared(current_index) => current_index(age).is_some(),
-            Watch::NotAsked | Watch::Unavailable => self.stream.settled(true).is_some(),
+            Watch::NotAsked | Watch::Wanted | Watch::Unavailable => self.stream.settled(true).is_some(),
         }
     }
 }

@@ -57,6 +57,8 @@ pub struct Dialer {
     pub(super) cluster: Arc<Mutex<Option<ClusterId>>>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) tls: Option<Arc<Tls>>,
+    /// The address of the node that this process shares through its directory.
+    pub(super) shared: Option<Arc<str>>,
     /// The default interrupt handle for blocking operations on the opened connections.
     pub(super) call: Arc<WakeSlot>,
 }
@@ -104,9 +106,13 @@ impl Dialer {
     }
 
     fn dial_directly(&self, address: &str, deadline: Instant) -> Result<Conn> {
+        let connect = match self.shared.as_deref() == Some(address) {
+            true => Stream::connect_as_worker,
+            false => Stream::connect,
+        };
         let stream = match &self.local {
             Some(local) if local.address() == address && local.is_in_process() => local.dial()?,
-            _ => Stream::connect(&Address::parse_peer(address, "address")?, self.tls.as_deref(), deadline)?,
+            _ => connect(&Address::parse_peer(address, "address")?, self.tls.as_deref(), deadline)?,
         };
         Ok(Conn::counted(stream, Arc::clone(&self.metrics)))
     }
