@@ -7,7 +7,6 @@ mod uri;
 mod warnings;
 
 use std::env;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,7 +21,7 @@ use crate::error::{Error, Result};
 use crate::limits::{self, Timeout};
 use crate::node::settings::unknown;
 use crate::node::switch_of_environment;
-use crate::settings::{Cluster, Role, Settings, doubt_about_dir, look_up, needs_node};
+use crate::settings::{Cluster, Role, Settings, doubt_about_dir, needs_node};
 
 /// The keys of a session. docs/reference/settings.md is made from their comments.
 const SESSION_KEYS: [&str; 3] = [
@@ -45,8 +44,12 @@ pub(crate) fn open(text: &str) -> Result<SharedSession> {
     uri.is_bare |= alias == Some(true);
     let settings = settings_of(&mut uri)?;
     let is_shared = is_shared(&settings.cluster, shared)?;
-    let session = session_on(&settings.cluster, &settings.database, is_shared)?;
+    let mut session = session_on(&settings.cluster, &settings.database, is_shared)?;
     check_reserved(&settings, is_shared)?;
+    // A reset cannot clear the memory of an extension.
+    if settings.cluster.dir().is_some() && settings.cluster.extensions.is_none() {
+        session.reuse_connections();
+    }
     if let Some(refusal) = &settings.local_file {
         session.refuse_if_unused(refusal)?;
     }
@@ -119,24 +122,10 @@ fn settings_of(uri: &mut Uri) -> Result<Settings> {
     if let Some((key, _)) = keys.iter().find(|(key, _)| !known.clone().any(|it| it == key)) {
         return Err(unknown(key, known));
     }
-    let mut settings = match look_up(path, keys, &WithoutSqlite(path)) {
-        Some(settings) => settings?,
-        None if keys.is_empty() => {
-            return Err(Error::invalid(format!(
-                "{} is not a marker. Name one, or give keys, as in file:app.db?dir=data&address=127.0.0.1:9001. \
-                 For a SQLite file, run `dqlitepy convert` first",
-                path.display()
-            )));
-        }
-        None => {
-            let settings = Settings::of_uri(path, *is_bare, keys, &WithoutSqlite(path))?;
-            check_local_file(path, &settings)?;
-            if let Some(doubt) = settings.cluster.dir().and_then(|dir| doubt_about_dir(dir, keys)) {
-                warnings::once(&doubt);
-            }
-            settings
-        }
-    };
+    let mut settings = Settings::of_marker_or_keys(path, *is_bare, keys, &WithoutSqlite(path))?;
+    if let Some(doubt) = settings.cluster.dir().and_then(|dir| doubt_about_dir(dir, keys)) {
+        warnings::once(&doubt);
+    }
     if let Some(doubt) = &settings.doubt {
         return Err(Error::invalid(doubt));
     }
@@ -150,22 +139,8 @@ fn settings_of(uri: &mut Uri) -> Result<Settings> {
     }
     settings.cluster.extensions = extensions;
     settings.cluster.check_bootstrap()?;
-    settings.cluster.requires_tls |= !settings.waives_tls && !settings.cluster.is_on_loopback();
+    settings.require_tls_beyond_loopback();
     Ok(settings)
-}
-
-/// Refuses a new node, before that founds a cluster. Otherwise the file may be a backup, or the program may be about to load it.
-fn check_local_file(path: &Path, settings: &Settings) -> Result<()> {
-    let has_file = path.metadata().is_ok_and(|it| it.is_file() && it.len() > 0);
-    let dir = settings.cluster.dir();
-    if has_file && dir.is_some_and(|it| !it.join("dqlite-lock").exists()) {
-        return Err(Error::invalid(format!(
-            "{} is a local file, whose data the new node would not have. What to do: replicate it with `dqlitepy convert`, or \
-             move it away",
-            path.display()
-        )));
-    }
-    Ok(())
 }
 
 /// Refuses a reserved name unless its database exists. Only such a name makes `open` wait for the cluster.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::directories;
+use crate::db::SharedSession;
 use crate::error::Result;
 use crate::fork::PerProcess;
 use crate::node::Node;
@@ -35,7 +36,6 @@ pub(super) fn find(cluster: &Cluster, is_shared: bool) -> Option<Arc<Node>> {
 pub(super) fn start(node: Node, cluster: &Cluster, is_shared: bool) -> Result<Arc<Node>> {
     node.configure(|config| {
         config.is_shared = is_shared;
-        config.options.prefers_files = true;
         config.options.awaits_members = false;
         config.options.keeps_reserve = !cluster.chooses_port();
         Ok(())
@@ -73,6 +73,7 @@ pub(crate) fn all_nodes() -> Vec<Arc<Node>> {
 
 pub(crate) fn shut_down() -> Result<()> {
     directories::forget_all();
+    SharedSession::end_reuse();
     stop(|_| true)
 }
 

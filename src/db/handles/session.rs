@@ -4,6 +4,7 @@ mod calls;
 mod changes;
 mod leases;
 mod managed;
+mod reuse;
 mod settings;
 mod spare;
 mod streaming;
@@ -98,6 +99,8 @@ pub(crate) struct SharedSession {
     /// Is shared with `core`, because a queue cancels requests during a call.
     pub(crate) unseen: Arc<Unseen>,
     closed: AtomicBool,
+    /// Is set by `reuse_connections`, and says whether the connections outlast the session.
+    passes_on: Mutex<Option<bool>>,
     defers_prepare: AtomicBool,
     foreign_keys: Mutex<ForeignKeyMode>,
     reads: Arc<Reads>,
@@ -193,6 +196,7 @@ impl SharedSession {
             hold: Mutex::default(),
             in_transaction: AtomicBool::new(false),
             closed: AtomicBool::new(false),
+            passes_on: Mutex::default(),
             defers_prepare: AtomicBool::new(false),
             foreign_keys: Mutex::default(),
             reads,
@@ -210,6 +214,7 @@ impl SharedSession {
     pub(crate) fn close(&self) {
         self.give_back();
         self.closed.store(true, Ordering::Release);
+        self.pass_connections_on();
         self.wake
             .close(Error::new(Kind::Shutdown, "the session was closed during the call"));
         self.remote.iter().for_each(|remote| remote.close());

@@ -83,7 +83,7 @@ impl Session {
         }
     }
 
-    fn is_connected(&self) -> bool {
+    pub(super) fn is_connected(&self) -> bool {
         self.leader.is_open() || self.copy.connection.is_open()
     }
 

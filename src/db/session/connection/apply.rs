@@ -1,9 +1,11 @@
 //! Sends a connection those settings of its session that it lacks.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::statements::exec_sql;
 use super::{Connection, Role};
+use crate::client::Connector;
 use crate::db::session::Attempt;
 use crate::db::session::failure::Failed;
 use crate::db::session::settings::{Fence, Settings};
@@ -158,6 +160,14 @@ impl Connection {
 
     pub(in crate::db::session) fn has_rowid(&self, rowid: Option<i64>) -> bool {
         rowid.is_none_or(|rowid| rowid == self.live.applied.rowid)
+    }
+
+    /// Replaces the connector with which a waiting call looks for another leader, because that ends with its session.
+    pub(in crate::db::session) fn find_successor_with(&mut self, finder: &Arc<Connector>) {
+        if let Some(conn) = &mut self.live.conn {
+            conn.ends_with_lead_of(&self.address, finder);
+            conn.note_term(self.opened_as.map(|writer| writer.term));
+        }
     }
 
     /// Makes the next statement send the session's PRAGMAs again.
