@@ -106,6 +106,65 @@ pub unsafe extern "C" fn dqlitepy_rows_column_info(
     )
 }
 
+/// Returns the names of all columns in one call, and tells whether all rows have arrived.
+///
+/// @param rows the rows
+/// @param names room for `room` strings, which are valid until the rows are closed. Further columns are left out
+/// @param types the same for the declared types, which are NULL for expressions; may be NULL
+/// @param room the length of both arrays
+/// @param columns_out receives the number of columns, which may exceed `room`
+/// @param complete_out receives 1 if all rows have arrived, so that no later call on them blocks, and otherwise 0
+/// @note Does not block.
+/// @return as dqlitepy_rows_column_info, but without `types` no descriptions are needed
+/// @since 0.10.0
+///
+/// # Safety
+/// `names` and `types` are NULL or writable arrays of `room` pointers. The other pointers are NULL or writable.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_rows_head(
+    rows: dqlitepy_handle,
+    names: *mut *const c_char,
+    types: *mut *const c_char,
+    room: u64,
+    columns_out: *mut c_int,
+    complete_out: *mut c_int,
+) -> c_int {
+    guard_always_on(rows, || {
+        // SAFETY: the caller's promise.
+        let (columns, complete) = unsafe {
+            (
+                args::out(columns_out, "columns_out"),
+                args::out(complete_out, "complete_out"),
+            )
+        };
+        let (columns, complete) = (columns?, complete?);
+        rows::rows(rows, |rows| {
+            rows.look(|part| {
+                // SAFETY: the caller's promise.
+                for (place, name) in unsafe { args::places(names, room, "names") }?
+                    .iter_mut()
+                    .zip(part.names())
+                {
+                    place.write(name.as_ptr());
+                }
+                if !types.is_null() {
+                    if part.descriptions().len() < part.names().len() {
+                        return Err(Error::misuse(UNDESCRIBED));
+                    }
+                    // SAFETY: the caller's promise.
+                    let places = unsafe { args::places(types, room, "types") }?;
+                    for (place, column) in places.iter_mut().zip(part.descriptions()) {
+                        place.write(column.declared_type.as_ref().map_or(null(), |it| it.as_ptr()));
+                    }
+                }
+                *columns = c_int::try_from(part.names().len()).unwrap_or(c_int::MAX);
+                *complete = part.is_last().into();
+                Ok(())
+            })
+        })
+    })
+}
+
 /// Describes a statement under the present schema, without running it. Inside a transaction this counts as a read.
 ///
 /// @param statement the statement

@@ -30,7 +30,7 @@ def started(db, sql):
 
 def read(rows):
     found = []
-    while _steps.column_names(rows.value):
+    while _steps.heading(rows.value, False):
         code, page = _steps.fetch(rows.value)
         found += page
         if check(code) == errors.DONE:

@@ -9,7 +9,8 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from libdqlitepy._library import RawColumn, check, lib
-from libdqlitepy._values import parse_time
+from libdqlitepy._row import description_of
+from libdqlitepy._values import PARSE_COLNAMES, parse_time
 
 Conversion = Callable[[Any], Any]
 
@@ -52,7 +53,24 @@ def describe(statement: int) -> StatementInfo:
     return StatementInfo(columns, bool(read_only.value))
 
 
-def conversion_for(named_type: str, declared_type: str) -> Conversion | None:
+class Layout:
+    """The description and the conversions for a result of `_steps.heading`. A statement keeps them while its columns stay."""
+
+    def __init__(self, heading: bytes, detect_types: int) -> None:
+        self.heading, self.converters = heading, converters.copy()
+        self.conversions: dict[int, Conversion] = {}  # by the index of their column
+        texts = heading.decode("utf-8", "surrogateescape").split("\0")
+        names = texts[:-1:2]
+        for at, declared in enumerate(texts[1::2] if detect_types else ()):
+            named = ""
+            if detect_types & PARSE_COLNAMES and (typed := re.fullmatch(r"(?s)(.*?) ?\[([^]]*)].*", names[at])):
+                names[at], named = typed.groups()
+            if (named or declared) and (conversion := _conversion_for(named, declared)):
+                self.conversions[at] = conversion
+        self.description = description_of(names)
+
+
+def _conversion_for(named_type: str, declared_type: str) -> Conversion | None:
     """Chooses by the type in a column's name, and then by the first word of its declared type, as sqlite3 does."""
     for word, whole in ((named_type, named_type), (re.split(r"[ (]", declared_type)[0], declared_type)):
         if word and (converter := converters.get(word.upper())):

@@ -2,33 +2,33 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from importlib.machinery import ExtensionFileLoader, ModuleSpec
-from pathlib import Path
 from types import ModuleType
 
 from libdqlitepy._library import lib
 
 FILE_NAME = "libdqlitepy_python.so"
-_INTERFACE = 1  # as in native/src/lib.rs. A checkout may still have the module of another commit
+_INTERFACE = 2  # as in native/src/lib.rs. A checkout may still have the module of another commit
 
 
-def _find() -> Path | None:
+def _find() -> str | None:
     # Free-threaded CPython would load the file and crash, because its objects have another layout.
     has_stable_abi = sys.implementation.name == "cpython" and "t" not in sys.abiflags
     if not has_stable_abi or "/" not in lib._name:
         return None
-    library = Path(lib._name).absolute()
-    file = library.with_name(FILE_NAME)
+    library = lib._name if os.path.isabs(lib._name) else os.path.join(os.getcwd(), lib._name)
+    file = os.path.join(os.path.dirname(library), FILE_NAME)
     try:
         # Other users may be able to add files to the library's folder.
-        return file if file.lstat().st_uid == library.lstat().st_uid else None
+        return file if os.lstat(file).st_uid == os.lstat(library).st_uid else None
     except OSError:
         return None
 
 
-def _load(file: Path) -> ModuleType | None:
-    loader = ExtensionFileLoader("dqlitepy_python", str(file))
+def _load(file: str) -> ModuleType | None:
+    loader = ExtensionFileLoader("dqlitepy_python", file)
     try:
         loaded = loader.create_module(ModuleSpec(loader.name, loader, origin=loader.path))
         loader.exec_module(loaded)

@@ -12,7 +12,7 @@ from ctypes import c_char_p, c_int, c_uint64
 from functools import partial
 
 from libdqlitepy import _native
-from libdqlitepy._library import Handle, Value, lib
+from libdqlitepy._library import Handle, RawColumn, Value, lib
 from libdqlitepy._values import Stored, Values, parse_time
 from libdqlitepy.errors import DONE, MORE, OK, ROW
 
@@ -25,6 +25,7 @@ _SMALL_PAGE_BYTES, _BYTES_PER_VALUE = 2048, 16
 _unused_buffers: list[ctypes.Array[ctypes.c_char]] = []  # each thread and each nested call needs its own
 
 change = lib.dqlitepy_statement_exec
+commit = lib.dqlitepy_session_commit
 query = lib.dqlitepy_statement_query
 close_rows = lib.dqlitepy_rows_close
 
@@ -37,6 +38,11 @@ def in_transaction(session: int) -> int:
 
 def plain_values(parameters: object, count: int, adapters: Mapping[type, object]) -> Sequence[Stored] | None:
     """May return a copy of `count` parameters that need no conversion. In Python, finding that out would save nothing."""
+    return None
+
+
+def bind_plain(statement: int, parameters: object, count: int, adapters: Mapping[type, object]) -> int | None:
+    """Combines `plain_values` and `bind`. Returns None if the caller has to convert the parameters."""
     return None
 
 
@@ -66,15 +72,16 @@ def add_batch(statement: int, sets: list[Sequence[Stored]]) -> int:
     return OK
 
 
-def column_names(rows: int) -> bytes | int:
-    """Returns the names, each followed by a NUL, or the code of a failure."""
-    count, name, names = c_int(), c_char_p(), b""
+def heading(rows: int, with_types: int) -> bytes | int:
+    """Returns each column's name and declared type, each followed by a NUL, or the code of a failure."""
+    count, name, described, texts = c_int(), c_char_p(), RawColumn(ctypes.sizeof(RawColumn)), b""
     code: int = lib.dqlitepy_rows_column_count(rows, count)
     for column in range(count.value):
-        if code := lib.dqlitepy_rows_column_name(rows, column, name):
+        code = lib.dqlitepy_rows_column_name(rows, column, name)
+        if code := code or (with_types and lib.dqlitepy_rows_column_info(rows, column, described)):
             break
-        names += (name.value or b"") + b"\0"
-    return code or names
+        texts += b"%b\0%b\0" % (name.value or b"", described.declared_type or b"")
+    return code or texts
 
 
 def fetch(rows: int, parse_times: bool = False) -> tuple[int, list[Values]]:
@@ -98,9 +105,9 @@ def fetch(rows: int, parse_times: bool = False) -> tuple[int, list[Values]]:
     return ROW if page and code == MORE else code, page
 
 
-def read(guard: Handle, rows: Handle) -> tuple[int, bytes | None, list[Values]]:
-    """Combines `query`, `column_names` and `fetch`, and closes the rows after DONE. The names are None if the query failed."""
-    names = query(guard, rows) or column_names(rows.value)
+def read(guard: Handle, rows: Handle, with_types: int) -> tuple[int, bytes | None, list[Values]]:
+    """Combines `query`, `heading` and `fetch`, and closes the rows after DONE. Without a heading, the result has None."""
+    names = query(guard, rows) or heading(rows.value, with_types)
     if isinstance(names, int):
         return names, None, []
     code, page = fetch(rows.value)
@@ -134,8 +141,8 @@ def _decode(view: memoryview, values: list[object], parse_times: bool) -> int:
 
 fetch_with_times = partial(fetch, parse_times=True)  # the native module parses no times
 
-_NAMES = ("in_transaction", "plain_values", "bind", "add_batch", "change")
-_NAMES_FOR_ROWS = ("query", "column_names", "fetch", "read", "close_rows")
+_NAMES = ("in_transaction", "plain_values", "bind_plain", "bind", "add_batch", "change", "commit")
+_NAMES_FOR_ROWS = ("query", "heading", "fetch", "read", "close_rows")
 WITH_CTYPES = {name: globals()[name] for name in _NAMES + _NAMES_FOR_ROWS}
 if _native.module:
     globals().update({name: getattr(_native.module, name) for name in WITH_CTYPES})

@@ -5,6 +5,7 @@ from __future__ import annotations
 import datetime
 import re
 from collections.abc import Callable
+from functools import cache, partial
 from typing import Any
 
 from libdqlitepy import errors
@@ -70,7 +71,9 @@ def _without_adapter(value: object) -> Stored:
 
 _EPOCH = datetime.datetime(1970, 1, 1, tzinfo=datetime.timezone.utc)
 # As Python and as go-dqlite write times: fractions of any length, and Z. Python 3.10's fromisoformat reads neither.
-_TIME = re.compile(r"(\d{4}-\d\d-\d\d)(?:[ T](\d\d:\d\d(?::\d\d)?)(?:\.(\d+))?\s*(?:(Z)|([+-]\d\d:\d\d(?::\d\d)?))?)?")
+_TIME = r"(\d{4}-\d\d-\d\d)(?:[ T](\d\d:\d\d(?::\d\d)?)(?:\.(\d+))?\s*(?:(Z)|([+-]\d\d:\d\d(?::\d\d)?))?)?"
+
+_time_pattern = cache(partial(re.compile, _TIME))  # compiling it would slow the import down
 
 
 def parse_time(value: object) -> object:
@@ -89,7 +92,7 @@ def _from_unix_time(seconds: int) -> object:
 
 def _from_text(stored: str) -> object:
     """A date, a datetime with or without a time zone, or the text if it is neither."""
-    found = _TIME.fullmatch(stored)
+    found = _time_pattern().fullmatch(stored)
     if not found:
         return stored
     date, time, fraction, utc, offset = found.groups()

@@ -2,6 +2,8 @@
 
 import asyncio
 import gc
+import os
+import subprocess
 import sys
 from contextlib import contextmanager
 from contextvars import Context
@@ -13,12 +15,21 @@ from libdqlitepy import aio
 SELECT, INSERT = "SELECT * FROM t WHERE rowid = ?", "INSERT INTO t VALUES (?, ?)"
 ROWS = [(number, "text") for number in range(100)]
 
+
+def in_snapshot(connection):
+    with connection.transaction(read_only=True):
+        connection.execute(SELECT, (1,)).fetchall()
+
+
 # The most calls with the native module and with ctypes. Python 3.12 needs fewer, because it inlines comprehensions.
 LOADS = {
-    "by key": (lambda it: it.execute(SELECT, (1,)).fetchone(), {"native": 9, "ctypes": 19}),
-    "fetchall": (lambda it: it.execute("SELECT * FROM t").fetchall(), {"native": 29, "ctypes": 37}),
-    "insert": (lambda it: it.execute(INSERT, ROWS[0]), {"native": 13, "ctypes": 22}),
-    "commit": (lambda it: (it.execute(INSERT, ROWS[0]), it.commit()), {"native": 19, "ctypes": 29}),
+    "by key": (lambda it: it.execute(SELECT, (1,)).fetchone(), {"native": 8, "ctypes": 19}),
+    "fetchall": (lambda it: it.execute("SELECT * FROM t").fetchall(), {"native": 8, "ctypes": 37}),
+    "insert": (lambda it: it.execute(INSERT, ROWS[0]), {"native": 12, "ctypes": 22}),
+    "commit": (lambda it: (it.execute(INSERT, ROWS[0]), it.commit()), {"native": 17, "ctypes": 29}),
+    "all by key": (lambda it: it.execute(SELECT, (1,)).fetchall(), {"native": 8, "ctypes": 19}),
+    "120 texts": (lambda it: [it.execute(f"SELECT {number}") for number in range(120)], {"native": 720, "ctypes": 1800}),
+    "snapshot": (in_snapshot, {"native": 71, "ctypes": 87}),
     "executemany": (lambda it: it.executemany(INSERT, ROWS), {"native": 28, "ctypes": 731}),
 }
 
@@ -56,6 +67,14 @@ def test_blocking_calls(steps, connection, load):
     assert 0 < len(calls) <= most[steps], calls
 
 
+def test_the_import_leaves_slow_modules_out():
+    code = "import sys; known = set(sys.modules); import libdqlitepy; print(*set(sys.modules) - known)"
+    environment = {**os.environ, "PYTHONPATH": os.path.dirname(os.path.dirname(aio.__file__))}
+    imported = subprocess.check_output([sys.executable, "-S", "-c", code], env=environment, text=True).split()
+    assert "libdqlitepy.dbapi" in imported
+    assert {"asyncio", "json", "logging", "pathlib", "socket", "tempfile", "urllib"}.isdisjoint(imported)
+
+
 def test_calls_in_a_task(steps, node, database):
     async def main():
         async with aio.connect(node, database) as connection:
@@ -65,4 +84,4 @@ def test_calls_in_a_task(steps, node, database):
         return calls
 
     calls = Context().run(asyncio.run, main())
-    assert 0 < len(calls) <= {"native": 58, "ctypes": 66}[steps], calls
+    assert 0 < len(calls) <= {"native": 56, "ctypes": 64}[steps], calls

@@ -2,6 +2,7 @@
 
 import asyncio
 import datetime
+import pickle
 import re
 import sqlite3
 from contextlib import closing
@@ -56,6 +57,30 @@ def test_descriptions_follow_the_schema(node, database, connection, converters):
     connection.executescript("DROP TABLE t")
     with pytest.raises(db.OperationalError, match="no such table: t"):
         typed.describe("SELECT * FROM t")
+
+
+def test_a_repeated_query_follows_the_converters(steps, node, database, converters):
+    typed = db.connect(node, database, detect_types=db.PARSE_DECLTYPES)
+    typed.executescript("CREATE TABLE t (a LATER); INSERT INTO t VALUES (1)")
+    assert typed.execute("SELECT * FROM t").fetchall() == [(1,)]
+    for converter, value in ((bytes, b"1"), (float, 1.0)):
+        db.register_converter("LATER", converter)
+        assert [(type(it), it) for (it,) in typed.execute("SELECT * FROM t")] == [(type(value), value)]
+
+
+def test_a_row_finds_its_columns_as_in_sqlite3(connection):
+    def values(connection, factory, copy):
+        connection.row_factory = factory
+        row = copy(connection.execute('SELECT 1 AS Ab, 2 AS aB, 3 AS "É", 4 AS "é", 5 AS k').fetchone())
+        for missing in ("\N{KELVIN SIGN}", "c"):
+            with pytest.raises(IndexError):
+                row[missing]
+        return [row[key] for key in ("Ab", "aB", "AB", "ab", "É", "é", "K", -1)], dict(row)
+
+    with closing(sqlite3.connect(":memory:")) as theirs:
+        expected = values(theirs, sqlite3.Row, lambda it: it)
+    assert values(connection, db.Row, lambda it: it) == expected
+    assert values(connection, db.Row, lambda it: pickle.loads(pickle.dumps(it))) == expected
 
 
 @pytest.mark.parametrize("read_mode", ["leader", "bounded:1000"])

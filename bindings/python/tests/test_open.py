@@ -359,6 +359,8 @@ def test_only_what_works_elsewhere_can_be_pickled(process, keys, node, connectio
 
 
 @pytest.mark.parametrize("name", ["create_function", "backup", "total_changes"])
-def test_missing_parts_of_sqlite3_point_to_the_extension(connection, name):
-    with pytest.raises(db.NotSupportedError, match=r"register_vfs\(\)\n.*sqlite3.connect\(.*dir=.*address=.*cluster="):
+def test_missing_parts_of_sqlite3_point_to_our_module(connection, name):
+    with pytest.raises(
+        db.NotSupportedError, match=r"libdqlitepy\.sqlite3 .*\n.*import sqlite3\n.*sqlite3.connect\(.*dir=.*address="
+    ):
         getattr(connection, name)

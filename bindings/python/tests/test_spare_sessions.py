@@ -187,7 +187,7 @@ def test_ctrl_c_leaves_no_snapshot_behind(connection, stride):
         gc.collect(0)
         write(connection.transaction(), number)
         assert Context().run(in_snapshot, connection, "SELECT max(a) FROM t") == [(number,)]
-        assert not connection._spares._snapshots, counted[number - 1 : number]
+        assert not connection._spares.snapshots, counted[number - 1 : number]
         if len(counted) < number:
             break
 

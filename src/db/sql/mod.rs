@@ -106,11 +106,16 @@ impl<'a> Statement<'a> {
     /// Returns the counters that the text reads, whose values differ between connections.
     pub(crate) fn counters(&self) -> impl Iterator<Item = &'static str> {
         const VERSION: &str = "pragma_data_version";
-        let reads_version =
-            Tokens::new(self.text).any(|it| it.class != Class::String && Name(it.text) == Name(VERSION));
-        let functions = ["last_insert_rowid", "changes", "total_changes"].into_iter();
-        functions
-            .filter(|name| self.calls(name))
+        const FUNCTIONS: [&str; 3] = ["last_insert_rowid", "changes", "total_changes"];
+        // `calls` reads the text three times, and most statements name no counter.
+        let (mut names_function, mut reads_version) = (false, false);
+        for token in Tokens::new(self.text).filter(|it| it.text.len() >= "changes".len()) {
+            names_function |= FUNCTIONS.iter().any(|name| Name(token.text) == Name(name));
+            reads_version |= token.class != Class::String && Name(token.text) == Name(VERSION);
+        }
+        FUNCTIONS
+            .into_iter()
+            .filter(move |name| names_function && self.calls(name))
             .chain(reads_version.then_some(VERSION))
     }
 

@@ -39,6 +39,7 @@ const NOT_WRAPPED: &[&str] = &[
     "DQLITEPY_REQUEST_FIRST_ROWS",
     "DQLITEPY_REQUEST_SCRIPT",
     "DQLITEPY_REQUEST_SHARED",
+    "dqlitepy_rows_head",
     "dqlitepy_session_request",
     "dqlitepy_rows_answer",
     "dqlitepy_session_cancel",

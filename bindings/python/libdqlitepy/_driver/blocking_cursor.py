@@ -11,14 +11,15 @@ from typing import Any, TypeVar
 
 from libdqlitepy import _steps
 from libdqlitepy._binding.closer import Closer
+from libdqlitepy._columns import Layout, converters
 from libdqlitepy._driver.blocking import Batch, BlockingConnection, Reader, has_run
 from libdqlitepy._driver.cursor import BaseCursor
 from libdqlitepy._driver.procedures import complete
 from libdqlitepy._library import check, last_error
 from libdqlitepy._sql.inquiries import target_of
 from libdqlitepy._sql.statement import Parameters, Statement
-from libdqlitepy._values import Values, adapters
-from libdqlitepy.errors import DONE, NOTFOUND, ROW, Error, ProgrammingError
+from libdqlitepy._values import PARSE_DECLTYPES, Values, adapters
+from libdqlitepy.errors import DONE, NOTFOUND, OK, ROW, Error, ProgrammingError
 
 T = TypeVar("T")
 
@@ -45,55 +46,62 @@ class BlockingCursor(BaseCursor):
             self._is_in_use = False
 
     def _execute(self, source: BlockingConnection, sql: str, parameters: Parameters) -> Any:
-        """Does what `_use` does, without the cost of passing on any number of arguments."""
+        """Includes what `_use` does, without the cost of a call."""
         if self._is_in_use:
             raise ProgrammingError(_RECURSIVE)
         try:
             try:
                 self._is_in_use = True
-                self._run(source, sql, parameters)
+                if not self._is_new or not source._session:
+                    self._reset()
+                self._is_new, self._source = False, source
+                cached = source._statements.pop(sql, None)
+                if not (statement := cached or source._prepare(sql)):
+                    return
+                kind = statement.kind
+                try:
+                    if (code := _steps.bind_plain(statement.handle, parameters, statement.parameter_count, adapters)) != OK:
+                        self._bind(statement, parameters, code)
+                    if (source._has_temporary or kind.names_temporary) and source._may_be_temporary(statement):
+                        statement.target = complete(source._ask, target_of(statement))
+                    if kind.reads:
+                        self._read(statement)
+                    elif kind.counts:
+                        last_id, count = statement.changes
+                        source._run_statement(statement, source._calls.change, last_id, count)
+                        self._note_changes(statement, last_id.value, count.value)
+                    else:
+                        self._query(statement)
+                except BaseException as error:
+                    self._note_failure(statement, error)
+                    raise
+                finally:
+                    if cached:
+                        source._statements[sql] = statement
+                    else:
+                        source._statements.keep(statement)
+                if not kind.reads or source._watch or source._expects_open_transaction:
+                    source._note_statement(statement)
             finally:
                 self._is_in_use = False
         finally:
             self._is_in_use = False
 
-    def _run(self, connection: BlockingConnection, sql: str, parameters: Parameters) -> None:
-        if not self._is_new or not connection._session:
-            self._reset()
-        self._is_new, self._source = False, connection
-        cached = connection._statements.pop(sql, None)
-        if not (statement := cached or connection._prepare(sql)):
-            return
-        kind = statement.kind
-        try:
-            values = _steps.plain_values(parameters, statement.parameter_count, adapters) or statement.values(parameters)
-            if values and (code := _steps.bind(statement.handle, values)):
-                raise last_error(code)
-            if (connection._has_temporary or kind.names_temporary) and connection._may_be_temporary(statement):
-                statement.target = complete(connection._ask, target_of(statement))
-            if kind.reads and not connection._detect_types:
-                self._read(statement)
-            elif kind.counts:
-                last_id, count = statement.changes
-                connection._run_statement(statement, connection._calls.change, last_id, count)
-                self._note_changes(statement, last_id.value, count.value)
-            else:
-                self._query(statement)
-        except BaseException as error:
-            self._forget_result()
-            self._release_rows()  # those of a change hold the write lock
-            if watch := connection._watch:
-                watch.note_failure(statement, error)
-            connection._check_watch()
-            complete(connection._note_failure, statement, error)
-            raise
-        finally:
-            if cached:
-                connection._statements[sql] = statement
-            else:
-                connection._statements.keep(statement)
-        if not kind.reads or connection._watch or connection._expects_open_transaction:
-            connection._note_statement(statement)
+    def _bind(self, statement: Statement, parameters: Parameters, code: int | None) -> None:
+        """Continues after the result `code` of `_steps.bind_plain`."""
+        if code is None and (values := statement.values(parameters)):
+            code = _steps.bind(statement.handle, values)
+        if code:
+            raise last_error(code)
+
+    def _note_failure(self, statement: Statement, error: BaseException) -> None:
+        source = self._source
+        self._forget_result()
+        self._release_rows()  # those of a change hold the write lock
+        if watch := source._watch:
+            watch.note_failure(statement, error)
+        source._check_watch()
+        complete(source._note_failure, statement, error)
 
     def _execute_many(self, sql: str, sets: Iterable[Parameters]) -> None:
         connection = self.connection
@@ -148,21 +156,32 @@ class BlockingCursor(BaseCursor):
 
     def _read(self, statement: Statement) -> None:
         """Runs a SELECT. A small result arrives whole, and then nothing has to keep track of its rows."""
-        connection = self._source
+        connection, rows = self._source, self._rows
         while True:
-            guard = connection._ready(statement.handle, True)
-            connection._new_rows[self] = self._rows
-            code, names, page = _steps.read(guard, self._rows)
-            if names is not None:
+            guard = connection._ready(statement, True)
+            connection._new_rows[self] = rows
+            code, heading, page = _steps.read(guard, rows, connection._detect_types & PARSE_DECLTYPES)
+            if heading is not None:
                 break
+            if rows:  # the leader sends no declared types
+                self._keep_rows()
+                del connection._new_rows[self]
+                self._describe(statement)
+                self._fetch()
+                self._has_row()
+                return
             has_run(guard, code)  # raises, unless a nested call came first
         if code != DONE:
             self._keep_rows()
+            self._parses_times = False
         del connection._new_rows[self]
-        known, description = statement.columns
-        self.description = description if names == known else statement.describe(names)
+        if heading != (layout := statement.layout).heading or layout.converters != converters:
+            layout = statement.layout = Layout(heading, connection._detect_types)
+        self.description, self._conversions = layout.description, layout.conversions
         self._fetched.extend(page)
-        if code not in (DONE, ROW):
+        if code == DONE:
+            self._is_whole = True
+        elif code != ROW:
             self._failure = last_error(code)
             self._release_rows()
             self._has_row()
@@ -170,7 +189,7 @@ class BlockingCursor(BaseCursor):
     def _query(self, statement: Statement) -> None:
         connection = self._source
         self._keep_rows()
-        connection._run_statement(statement, _steps.query if statement.kind.reads else connection._calls.query, self._rows)
+        connection._run_statement(statement, connection._calls.query, self._rows)
         self._describe(statement)
         if not self.description:
             self._close_rows()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import sys
 from collections import deque
 from collections.abc import Callable
@@ -10,45 +9,45 @@ from typing import Any, TypeVar
 
 from libdqlitepy import _steps, errors
 from libdqlitepy._binding.closer import Closer
-from libdqlitepy._columns import Conversion, column_of, conversion_for, converters
+from libdqlitepy._columns import Conversion, Layout, converters
 from libdqlitepy._driver.connection import BaseConnection
 from libdqlitepy._driver.procedures import Pending
-from libdqlitepy._library import Handle, check, last_error, lib
-from libdqlitepy._row import Description, Row, description_of
+from libdqlitepy._library import Handle, check, last_error
+from libdqlitepy._row import Description, Row
 from libdqlitepy._sql.porting import NO_LASTROWID, warn
 from libdqlitepy._sql.spool import ROWS_LOST, Spool
 from libdqlitepy._sql.statement import Parameters, Statement
 from libdqlitepy._turns.empty import lock_lost
 from libdqlitepy._turns.scopes import Level
-from libdqlitepy._values import PARSE_COLNAMES, PARSE_DECLTYPES, Values, parse_time
+from libdqlitepy._values import PARSE_DECLTYPES, Values, parse_time
 
 T = TypeVar("T")
-
-_TYPED_NAME = re.compile(r"(.*?) ?\[([^]]*)].*", re.DOTALL)
 
 
 class BaseCursor:
     """The parts of a cursor that do not wait."""
 
+    # Each statement makes a cursor, so only the attributes that each one reads or sets are set at once.
+    arraysize = 1
     _level: Level | None = None  # of the `tx` that has made it
+    _lastrowid: int | None = None
+    _has_id_in_sqlite3 = False
+    _closer: Closer | None = None  # of the rows
+    _spool: Spool | None = None  # the rows between those that are fetched and those in the library
+    _failure: errors.Error | None = None  # what came instead of further rows
+    _is_taking = False  # stays set if an exception has lost rows on their way from the library
+    _parses_times = False  # as the types of the values say, because a leader of go-dqlite sends no declared types
 
     def __init__(self, connection: BaseConnection) -> None:
         self.connection = connection
         self._source: Any = connection  # that has run its latest statement: the connection, or one of its spares
         self._rows = Handle()  # the library writes into it, so no exception can come between opening and keeping them
-        self._closer: Closer | None = None  # of the rows
-        self.arraysize = 1
         self.row_factory = connection.row_factory
         self.description: Description | None = None
         self.rowcount = -1
-        self._lastrowid: int | None = None
-        self._has_id_in_sqlite3 = False
         self._fetched: deque[Values] = deque()
-        self._spool: Spool | None = None  # the rows between those that are fetched and those in the library
-        self._failure: errors.Error | None = None  # what came instead of further rows
-        self._is_taking = False  # stays set if an exception has lost rows on their way from the library
-        self._conversions: dict[int, Conversion] = {}  # by the index of their column
-        self._parses_times = False  # as the types of the values say, which any leader sends
+        self._conversions: dict[int, Conversion] | None = None  # by the index of their column
+        self._is_whole = False  # whether all rows are fetched, so that taking them needs no lock
         self._is_in_use = False  # by a blocking call, which a nested one must not disturb
         self._is_new = True  # whether it is open and has no result to forget
         self._closed = False
@@ -88,7 +87,7 @@ class BaseCursor:
             raise errors.ProgrammingError(f"there are no rows to fetch: {reason}")
 
     def _forget_result(self) -> None:
-        self._is_new = False
+        self._is_new = self._is_whole = False
         self.description, self.rowcount, self._lastrowid = None, -1, None
         self._fetched.clear()
         self._spool, self._failure, self._is_taking = None, None, False
@@ -102,25 +101,16 @@ class BaseCursor:
 
     def _describe(self, statement: Statement) -> None:
         """Sets the description of new rows; None for a statement that yields no rows."""
-        names = _steps.column_names(self._rows.value)
-        if isinstance(names, int):
-            raise last_error(names)
-        description = statement.describe(names)
-        if (detects := self.connection._detect_types) and description:
-            self._conversions, self._parses_times = {}, bool(detects & PARSE_DECLTYPES) and not converters
-            description = description_of([self._detect_type(at, column[0]) for at, column in enumerate(description)])
-        self.description = description
-
-    def _detect_type(self, column: int, title: str) -> str:
-        """Notes the conversion of a column, and returns its name without a type."""
-        detects, named, declared = self.connection._detect_types, "", ""
-        if detects & PARSE_COLNAMES and (typed := _TYPED_NAME.fullmatch(title)):
-            title, named = typed.groups()
-        if detects & PARSE_DECLTYPES and not self._parses_times:
-            declared = column_of(lib.dqlitepy_rows_column_info, self._rows.value, column).declared_type or ""
-        if (named or declared) and (conversion := conversion_for(named, declared)):
-            self._conversions[column] = conversion
-        return title
+        wants_types = self.connection._detect_types & PARSE_DECLTYPES
+        heading = _steps.heading(self._rows.value, wants_types)
+        self._parses_times = bool(wants_types) and heading == errors.MISUSE and not converters
+        if self._parses_times:
+            heading = _steps.heading(self._rows.value, False)
+        if isinstance(heading, int):
+            raise last_error(heading)
+        if heading != (layout := statement.layout).heading or layout.converters != converters:
+            layout = statement.layout = Layout(heading, self.connection._detect_types)
+        self.description, self._conversions = layout.description, layout.conversions
 
     def _take_page(self, for_other: bool) -> int:
         """Takes the next rows, as many as have come. Returns ROW, DONE or MORE.
@@ -165,7 +155,7 @@ class BaseCursor:
         return bool(self._rows.value or self._spool)
 
     def _discard(self) -> None:
-        self._is_new, self._closed, self._spool = False, True, None
+        self._is_new, self._is_whole, self._closed, self._spool = False, False, True, None
         self._fetched.clear()
 
     def _has_row(self) -> bool:
@@ -196,20 +186,19 @@ class BaseCursor:
         is_plain = self.row_factory is None and self.connection.text_factory is str and not self._conversions
         return rows if is_plain else [self._convert(row) for row in rows]
 
-    def _convert_value(self, value: object, conversion: Conversion | None) -> Any:
-        if conversion:
-            value = conversion(value)
-        make = self.connection.text_factory
-        if make is not str and isinstance(value, str) and conversion in (None, parse_time):
-            return make(value.encode("utf-8", "surrogateescape"))
-        return value
-
     def _convert(self, row: Values) -> Any:
         """Applies the factories as they are set now."""
-        if self._conversions or self.connection.text_factory is not str:
-            row = tuple(self._convert_value(value, self._conversions.get(at)) for at, value in enumerate(row))
-        if self.row_factory is None:
+        conversions, make = self._conversions, self.connection.text_factory
+        if conversions or make is not str:
+            values = list(row)
+            for at, conversion in conversions.items() if conversions else ():
+                values[at] = conversion(values[at])
+            for at, value in enumerate(values) if make is not str else ():
+                if isinstance(value, str) and (not conversions or conversions.get(at) in (None, parse_time)):
+                    values[at] = make(value.encode("utf-8", "surrogateescape"))
+            row = tuple(values)
+        if (factory := self.row_factory) is None:
             return row
         # sqlite3.Row accepts only the cursors of its own module.
-        is_theirs = self.row_factory is getattr(sys.modules.get("sqlite3"), "Row", None)
-        return Row(self, row) if is_theirs else self.row_factory(self, row)
+        is_row = factory is Row or factory is getattr(sys.modules.get("sqlite3"), "Row", None)
+        return Row(self, row) if is_row else factory(self, row)

@@ -28,7 +28,7 @@ def procedure(function: Callable[P, Steps[T]]) -> Callable[P, AwaitableSteps[T]]
 
 
 def complete(steps: Callable[..., Steps[T]], *arguments: object) -> T:
-    """Runs a procedure of the blocking driver."""
+    """Runs a procedure of the blocking driver. For one without a result, `next(steps(), None)` does the same more cheaply."""
     try:
         next(steps(*arguments))
     except StopIteration as end:

@@ -31,28 +31,33 @@ def may_use_spare(main: Session, named: Level | None, purpose: Purpose, sql: obj
 @procedure
 def execute(main: Session, cursor: BaseCursor, sql: str, parameters: Parameters) -> Steps[None]:
     """Runs a statement whose verdict is SPARE. Without a spare, it waits for the connection's own session."""
-
-    @procedure
-    def run(source: Session) -> Steps[bool]:
-        if snapshot and source is not main and not (snapshot.spare and source._in_transaction):
-            snapshot.lose()
-            return False
-        yield from source._wait(cursor._execute(source, sql, parameters))
-        return True
-
     snapshot = main._turns.scopes.current(cursor._level).snapshot
     if spare := snapshot.spare if snapshot else main._spares.at(main._spares.place_for_statement(), main):
-        yield from main._wait(cursor._leave_source())
-        if (yield from spare._turn(run, spare, purpose="fetch")):
+        if not cursor._is_new:
+            yield from main._wait(cursor._leave_source())
+        if (yield from spare._turn(_run, spare, snapshot, cursor, sql, parameters, purpose="fetch")):
             return
-    yield from main._turn(run, main, level=cursor._level)
+    yield from main._turn(_run, main, None, cursor, sql, parameters, level=cursor._level)
+
+
+@procedure
+def _run(source: Session, snapshot: Snapshot | None, cursor: BaseCursor, sql: str, parameters: Parameters) -> Steps[bool]:
+    if snapshot and not (snapshot.spare and source._in_transaction):
+        snapshot.lose()
+        return False
+    if pending := cursor._execute(source, sql, parameters):
+        yield from source._wait(pending)
+    return True
 
 
 @procedure
 def begin_snapshot(main: Session, level: Level, outer: Level | None) -> Steps[bool]:
     """Returns False if the level needs the connection's own session."""
     enclosing = level.parent and level.parent.snapshot
-    if not (level.read_only or enclosing) or not may_use_spare(main, outer, "snapshot"):
+    if not (level.read_only or enclosing):
+        return False
+    is_idle = level.parent is (turns := main._turns).outside and turns.is_free(turns.outside, "begin", main._session)
+    if not (is_idle or may_use_spare(main, outer, "snapshot")):
         return False
     if not level.read_only:
         raise read_only_error()
@@ -67,9 +72,14 @@ def begin_snapshot(main: Session, level: Level, outer: Level | None) -> Steps[bo
             level.snapshot = None
             return False
         snapshot.spare = spare
-        yield from spare._turn(spare._begin, "READ ONLY", True, purpose="fetch")
+        yield from spare._turn(_begin, spare, purpose="fetch")
     main._turns.scopes.enter(level)
     return True
+
+
+@procedure
+def _begin(spare: Session) -> Steps[None]:
+    yield from spare._wait(spare._run("BEGIN READ ONLY"))
 
 
 @procedure

@@ -10,9 +10,9 @@ from libdqlitepy import errors
 T = TypeVar("T")
 
 _NO_CALLBACKS = "SQL runs on the leader, which cannot call Python. For native code, use Node(extensions=[...])"
-USE_SQLITE3 = """The module sqlite3 opens the same database, with the keys of libdqlitepy.open (docs/using/extension.md):
-    libdqlitepy.register_vfs()
-    db = sqlite3.connect("file:app.db?dir=...&address=...&cluster=...", uri=True)"""
+USE_SQLITE3 = """libdqlitepy.sqlite3 opens the same database, with the keys of libdqlitepy.open (docs/using/python-drivers.md):
+    from libdqlitepy import sqlite3
+    db = sqlite3.connect("app.db", dir=..., address=...)"""
 _NO_FILE = "the database is no file of this process; use dump() and load_file()"
 _UNSUPPORTED = {
     **dict.fromkeys(("create_function", "create_aggregate", "create_window_function", "create_collation"), _NO_CALLBACKS),

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import json
 import math
 import os
-import socket
 import threading
 import time
 from collections.abc import Callable
@@ -17,7 +15,7 @@ from typing import NamedTuple, TypeVar
 from libdqlitepy import errors
 from libdqlitepy._binding.closer import Closer
 from libdqlitepy._driver.options import milliseconds
-from libdqlitepy._library import Handle, check, lib, text, text_from
+from libdqlitepy._library import Handle, check, lib, parse_json, text, text_from
 
 POLL_SECONDS = 0.1  # the wait is in Python, where signals, greenlets and tasks can run
 TRANSIENT = (errors.NoLeaderError, errors.RetryError, errors.OutcomeUnknownError)
@@ -94,7 +92,7 @@ class Candidate:
 
     def __init__(self, name: str, seconds: float, holder: str | None, timeout: float | None) -> None:
         self.name = name
-        self.holder = f"{socket.gethostname()}:{os.getpid()}" if holder is None else holder
+        self.holder = f"{os.uname().nodename}:{os.getpid()}" if holder is None else holder
         self.number = 0
         """The number of the last grant, which exceeds all earlier ones in the cluster."""
         self._length_ms, self._timeout = milliseconds(seconds, "seconds"), timeout
@@ -144,7 +142,7 @@ class Candidate:
     def _status(self) -> LeaseStatus | None:
         if not self._handle.value:
             raise errors.ProgrammingError("the lease has not connected yet: use it in a with statement first")
-        found = json.loads(text_from(lib.dqlitepy_lease_status, self._handle.value))
+        found = parse_json(text_from(lib.dqlitepy_lease_status, self._handle.value))
         if found["holder"] is None:
             return None
         return LeaseStatus(found["holder"], found["number"], found["expires_in_ms"] / 1000, found["fence"])

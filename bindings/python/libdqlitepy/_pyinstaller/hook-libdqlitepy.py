@@ -16,4 +16,4 @@ if library.name != _NAMES[0]:
     library = shutil.copyfile(library, Path(CONF["workpath"], _NAMES[0]))
 binaries = [(str(library), "libdqlitepy")]
 if _native.module:
-    binaries.append((str(_native.path), "libdqlitepy"))
+    binaries.append((_native.path, "libdqlitepy"))

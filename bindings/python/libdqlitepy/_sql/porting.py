@@ -21,7 +21,7 @@ _LOCKED_OUT = (
 )
 _BUSY = SQL + 5
 
-_FOREIGN_KEYS = re.compile(r"""\bPRAGMA\s+foreign_keys\s*[=(]\s*['"]?(\w+)""", re.IGNORECASE)
+_FOREIGN_KEYS = r"""(?i)\bPRAGMA\s+foreign_keys\s*[=(]\s*['"]?(\w+)"""
 
 # The statements whose result differs from sqlite3's after such a PRAGMA, and their warning.
 _IGNORED_OFF = (
@@ -140,7 +140,7 @@ class ForeignKeysWatch:
         self.difference: tuple[str, str] | None = None
 
     def note(self, sql: str, transaction: CommitWatch | None, *, is_open_only_in_sqlite3: bool) -> None:
-        for position, part in enumerate(_FOREIGN_KEYS.split(sql)):
+        for position, part in enumerate(re.split(_FOREIGN_KEYS, sql)):
             if position % 2:
                 wants_off = part.upper() in ("OFF", "0", "NO", "FALSE")
                 if not (transaction and transaction.is_missing_in_sqlite3):

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import pickle
 import struct
-import tempfile
 from collections import deque
 from contextlib import suppress
 
@@ -47,13 +46,16 @@ class Spool:
         self._end = end
 
     def _open_file(self) -> None:
-        """Leaves the rows in memory if no folder is writable, as in a read-only container."""
+        """Leaves the rows in memory if no folder is writable, as in a read-only container, or if the interpreter is ending."""
         self._room = _MEMORY_BYTES
-        with suppress(OSError), tempfile.TemporaryFile(buffering=0) as file:
-            # The collector would close a file object before the program's own finalizers have run.
-            descriptor = os.dup(file.fileno())
-            self._closer = Closer(os.close, descriptor)
-            self._file = descriptor
+        with suppress(OSError, ImportError):
+            import tempfile  # noqa: PLC0415 (it is slow to import)
+
+            with tempfile.TemporaryFile(buffering=0) as file:
+                # The collector would close a file object before the program's own finalizers have run.
+                descriptor = os.dup(file.fileno())
+                self._closer = Closer(os.close, descriptor)
+                self._file = descriptor
 
     def move_page(self, rows: deque[Values]) -> None:
         """Moves the oldest page to the end of `rows`."""

@@ -32,6 +32,14 @@ class Turns(Ownership):
             return self.owner is scope and purpose != "begin" and not self.heirs
         return _steps.in_transaction(session) == 0 or (purpose != "begin" and self.writer is callers.flow())
 
+    def reads_snapshot(self, named: Level | None, sql: object) -> bool:
+        """Whether `rules` would surely send a statement to the spare of the caller's read-only transaction."""
+        scope = self.scopes.current(named)
+        has_ended = scope.is_left or scope.is_lost or (named and named.is_left)
+        if not scope.snapshot or has_ended or self.untold or self.empty.members:
+            return False
+        return isinstance(sql, str) and kind_of(sql).reads
+
     def new_call(
         self, scope: Scope, named: Level | None, purpose: Purpose, sql: object, *, timeout: float, since: float
     ) -> Call:

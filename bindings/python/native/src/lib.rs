@@ -19,7 +19,7 @@ use pyo3_ffi as ffi;
 use crate::python::{Gil, Object, Owned, Result};
 
 /// Increase it here and in `libdqlitepy/_native.py` when a function changes.
-const INTERFACE: u64 = 1;
+const INTERFACE: u64 = 2;
 
 /// Takes the result of `dlopen` for the library. Returns whether the other functions may be used.
 fn attach(gil: &Gil, [library, interface]: [Object<'_>; 2]) -> Result<Owned> {
@@ -48,15 +48,17 @@ macro_rules! method {
     }};
 }
 
-static mut METHODS: [ffi::PyMethodDef; 12] = [
+static mut METHODS: [ffi::PyMethodDef; 14] = [
     method!(c"attach", attach),
     method!(c"in_transaction", statements::in_transaction),
     method!(c"plain_values", statements::plain_values),
     method!(c"bind", statements::bind),
+    method!(c"bind_plain", statements::bind_plain),
     method!(c"add_batch", statements::add_batch),
     method!(c"change", statements::change),
+    method!(c"commit", statements::commit),
     method!(c"query", rows::query),
-    method!(c"column_names", rows::column_names),
+    method!(c"heading", rows::heading),
     method!(c"fetch", rows::fetch),
     method!(c"read", rows::read),
     method!(c"close_rows", rows::close),

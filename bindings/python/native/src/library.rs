@@ -19,6 +19,9 @@ pub(crate) const BLOB: c_int = 4;
 pub(crate) const NULL: c_int = 5;
 pub(crate) const ISO8601: c_int = 10;
 
+/// A string that ends with a NUL, or NULL.
+pub(crate) type Text = *const c_char;
+
 /// `dqlitepy_value`.
 #[repr(C)]
 #[derive(Default)]
@@ -37,9 +40,10 @@ pub(crate) struct Library {
     pub(crate) bind_values: unsafe extern "C" fn(u64, *const Value, u64) -> c_int,
     pub(crate) add_batch: extern "C" fn(u64) -> c_int,
     pub(crate) exec: extern "C" fn(u64, &mut i64, &mut i64) -> c_int,
+    pub(crate) commit: extern "C" fn(u64) -> c_int,
     pub(crate) query: extern "C" fn(u64, &mut u64) -> c_int,
     pub(crate) column_count: extern "C" fn(u64, &mut c_int) -> c_int,
-    pub(crate) column_name: extern "C" fn(u64, c_int, &mut *const c_char) -> c_int,
+    pub(crate) head: unsafe extern "C" fn(u64, *mut Text, *mut Text, u64, &mut c_int, &mut c_int) -> c_int,
     pub(crate) fetch: unsafe extern "C" fn(u64, *mut Value, u64, &mut u64) -> c_int,
     pub(crate) close_rows: extern "C" fn(u64) -> c_int,
 }
@@ -64,9 +68,10 @@ pub(crate) unsafe fn attach(library: *mut c_void) -> bool {
             bind_values: function(library, c"dqlitepy_statement_bind_values")?,
             add_batch: function(library, c"dqlitepy_statement_add_batch")?,
             exec: function(library, c"dqlitepy_statement_exec")?,
+            commit: function(library, c"dqlitepy_session_commit")?,
             query: function(library, c"dqlitepy_statement_query")?,
             column_count: function(library, c"dqlitepy_rows_column_count")?,
-            column_name: function(library, c"dqlitepy_rows_column_name")?,
+            head: function(library, c"dqlitepy_rows_head")?,
             fetch: function(library, c"dqlitepy_rows_fetch")?,
             close_rows: function(library, c"dqlitepy_rows_close")?,
         })

@@ -3,8 +3,9 @@
 //! Names and values are borrowed from the library until the next call on their rows. The driver lets one thread at a time use a
 //! cursor, so no such call comes in between.
 
+use std::cell::Cell;
 use std::ffi::{CStr, c_int};
-use std::{ptr, slice};
+use std::{iter, ptr, slice};
 
 use crate::library::{BLOB, DONE, FLOAT, ISO8601, MORE, NULL, OK, ROW, TEXT, Value, library};
 use crate::python::{Gil, Object, Owned, Result};
@@ -12,6 +13,7 @@ use crate::python::{Gil, Object, Owned, Result};
 const PAGE_VALUES: usize = 1024;
 const SMALL_PAGE_BYTES: u64 = 2048;
 const BYTES_PER_VALUE: u64 = 16;
+const USUAL_COLUMNS: usize = 32;
 
 pub(crate) fn query(gil: &Gil, [guard, rows]: [Object<'_>; 2]) -> Result<Owned> {
     let (code, handle) = start(gil, guard)?;
@@ -19,39 +21,57 @@ pub(crate) fn query(gil: &Gil, [guard, rows]: [Object<'_>; 2]) -> Result<Owned> 
     gil.integer(code)
 }
 
-pub(crate) fn column_names(gil: &Gil, [rows]: [Object<'_>; 1]) -> Result<Owned> {
-    match names_of(gil, rows.unsigned()?)? {
-        (OK, names) => Ok(names),
-        (code, _) => gil.integer(code),
+pub(crate) fn heading(gil: &Gil, [rows, with_types]: [Object<'_>; 2]) -> Result<Owned> {
+    match head_of(gil, rows.unsigned()?, with_types.unsigned()? != 0)? {
+        Ok(head) => Ok(head.heading),
+        Err(code) => gil.integer(code),
     }
 }
 
 pub(crate) fn fetch(gil: &Gil, [rows]: [Object<'_>; 1]) -> Result<Owned> {
-    let page = gil.list()?;
-    let code = fill(gil, rows.unsigned()?, page.object())?;
+    let (rows, page, mut columns, mut size) = (rows.unsigned()?, gil.list()?, 0, 0);
+    let mut code = (library()?.column_count)(rows, &mut columns);
+    while columns > 0 && size < SMALL_PAGE_BYTES {
+        code = take_rows(gil, rows, columns as usize, false, page.object(), &mut size)?.0;
+        if code != ROW {
+            break;
+        }
+    }
+    let code = if code == MORE && size > 0 { ROW } else { code };
     gil.tuple([gil.integer(code), Ok(page)].into_iter())
 }
 
-pub(crate) fn read(gil: &Gil, [guard, rows]: [Object<'_>; 2]) -> Result<Owned> {
-    let (page, (code, handle)) = (gil.list()?, start(gil, guard)?);
-    hand_over(gil, handle, rows)?;
-    let (mut code, names) = if code == OK {
-        names_of(gil, handle)?
-    } else {
-        (code, gil.none()?)
-    };
-    if code == OK {
-        code = fill(gil, handle, page.object())?;
+pub(crate) fn read(gil: &Gil, [guard, rows, with_types]: [Object<'_>; 3]) -> Result<Owned> {
+    let (page, with_types) = (gil.list()?, with_types.unsigned()? != 0);
+    let (code, handle) = start(gil, guard)?;
+    if code != OK {
+        return gil.tuple([gil.integer(code), gil.none(), Ok(page)].into_iter());
     }
-    if code == DONE {
+    let first = first_page(gil, handle, with_types, page.object());
+    let (code, heading) = match first {
         // Rows that have ended are closed without waiting.
-        code = match (library()?.close_rows)(handle) {
-            OK => DONE,
-            failure => failure,
-        };
-        rows.set_value(gil, 0)?;
-    }
-    gil.tuple([gil.integer(code), Ok(names), Ok(page)].into_iter())
+        Ok((DONE, heading)) => match (library()?.close_rows)(handle) {
+            OK => (DONE, heading),
+            failure => (failure, heading),
+        },
+        Ok(unfinished) => hand_over(gil, handle, rows).map(|()| unfinished)?,
+        Err(failure) => return close_handle(gil, handle).and(Err(failure)),
+    };
+    gil.tuple([gil.integer(code), Ok(heading), Ok(page)].into_iter())
+}
+
+/// Returns the library's code, with the heading or None. Asks the node for no more rows, because the caller may want only one.
+fn first_page(gil: &Gil, rows: u64, with_types: bool, page: Object<'_>) -> Result<(c_int, Owned)> {
+    let head = match head_of(gil, rows, with_types)? {
+        Ok(head) => head,
+        Err(code) => return Ok((code, gil.none()?)),
+    };
+    let take = || take_rows(gil, rows, head.columns, head.is_complete, page, &mut 0);
+    let code = match take()? {
+        (ROW, false) if head.is_complete => take()?.0,
+        (code, _) => code,
+    };
+    Ok((code, head.heading))
 }
 
 pub(crate) fn close(gil: &Gil, [rows]: [Object<'_>; 1]) -> Result<Owned> {
@@ -78,48 +98,105 @@ fn close_handle(gil: &Gil, rows: u64) -> Result<c_int> {
     Ok(unsafe { gil.released(|| close(rows)) })
 }
 
-/// Returns the library's code, with the names or None.
-fn names_of(gil: &Gil, rows: u64) -> Result<(c_int, Owned)> {
-    let (library, mut count, mut names) = (library()?, 0, Vec::new());
-    let mut code = (library.column_count)(rows, &mut count);
-    names.try_reserve(256)?;
-    for column in 0..count {
-        let mut name = ptr::null();
-        code = (library.column_name)(rows, column, &mut name);
-        if code != OK {
-            break;
-        }
-        // SAFETY: the library has just returned this string.
-        let name = unsafe { CStr::from_ptr(name) }.to_bytes_with_nul();
-        names.try_reserve(name.len())?;
-        names.extend_from_slice(name);
-    }
-    Ok((code, if code == OK { gil.bytes(&names) } else { gil.none() }?))
+struct Head {
+    heading: Owned,
+    columns: usize,
+    /// Whether all rows have arrived.
+    is_complete: bool,
 }
 
-/// Appends the next rows to the list `page`, and returns the library's code.
-fn fill(gil: &Gil, rows: u64, page: Object<'_>) -> Result<c_int> {
-    let (library, mut columns, mut size, mut buffer) = (library()?, 0, 0, Vec::<Value>::new());
-    let mut code = (library.column_count)(rows, &mut columns);
-    let columns = columns as usize;
-    buffer.try_reserve_exact(PAGE_VALUES.max(columns))?;
-    while columns > 0 && size < SMALL_PAGE_BYTES {
-        let (most, mut count) = ((buffer.capacity() / columns) as u64, 0);
-        // SAFETY: the buffer has room for `most` rows. The closure only calls the library, and no other thread knows the page.
-        code = unsafe { gil.released(|| (library.fetch)(rows, buffer.as_mut_ptr(), most, &mut count)) };
-        if code != ROW {
-            break;
+/// The inner error is the library's code.
+fn head_of(gil: &Gil, rows: u64, with_types: bool) -> Result<std::result::Result<Head, c_int>> {
+    let (head, mut columns, mut complete) = (library()?.head, 0, 0);
+    let mut usual = [ptr::null(); 2 * USUAL_COLUMNS];
+    let mut wide;
+    let mut texts = &mut usual[..];
+    loop {
+        let room = texts.len() / 2;
+        let (names, types) = texts.split_at_mut(room);
+        let types = if with_types {
+            types.as_mut_ptr()
+        } else {
+            ptr::null_mut()
+        };
+        // SAFETY: both arrays have that room.
+        match unsafe {
+            head(
+                rows,
+                names.as_mut_ptr(),
+                types,
+                room as u64,
+                &mut columns,
+                &mut complete,
+            )
+        } {
+            OK if columns as usize <= room => break,
+            OK => wide = Vec::new(),
+            failure => return Ok(Err(failure)),
         }
+        wide.try_reserve_exact(2 * columns as usize)?;
+        wide.resize(2 * columns as usize, ptr::null());
+        texts = &mut wide;
+    }
+    let (columns, (names, types), mut heading) = (columns as usize, texts.split_at(texts.len() / 2), Vec::new());
+    heading.try_reserve(256)?;
+    for text in iter::zip(&names[..columns], types).flat_map(|(name, declared)| [*name, *declared]) {
+        // SAFETY: the library has just returned this string.
+        let text = if text.is_null() {
+            c""
+        } else {
+            unsafe { CStr::from_ptr(text) }
+        }
+        .to_bytes_with_nul();
+        heading.try_reserve(text.len())?;
+        heading.extend_from_slice(text);
+    }
+    Ok(Ok(Head {
+        heading: gil.bytes(&heading)?,
+        columns,
+        is_complete: complete != 0,
+    }))
+}
+
+/// Appends the rows of one call to the list `page`, and adds their bytes to `size`. Returns the library's code, and whether the
+/// rows have filled the buffer.
+fn take_rows(
+    gil: &Gil,
+    rows: u64,
+    columns: usize,
+    is_complete: bool,
+    page: Object<'_>,
+    size: &mut u64,
+) -> Result<(c_int, bool)> {
+    thread_local! {
+        /// Allocating it would cost a twentieth of a short query.
+        static BUFFER: Cell<Vec<Value>> = const { Cell::new(Vec::new()) };
+    }
+    let (fetch, mut count) = (library()?.fetch, 0);
+    let mut buffer = BUFFER.try_with(Cell::take).unwrap_or_default();
+    buffer.clear();
+    buffer.try_reserve_exact(PAGE_VALUES.max(columns))?;
+    let most = (PAGE_VALUES / columns.max(1)).max(1) as u64;
+    // SAFETY: the buffer has room for `most` rows.
+    let mut call = || unsafe { fetch(rows, buffer.as_mut_ptr(), most, &mut count) };
+    // SAFETY: the closure only calls the library, and no other thread knows the page.
+    let code = if is_complete {
+        call()
+    } else {
+        unsafe { gil.released(call) }
+    };
+    if code == ROW {
         // SAFETY: the library has written that many values.
         unsafe { buffer.set_len(count as usize * columns) };
-        for row in buffer.chunks(columns) {
+        for row in buffer.chunks(columns.max(1)) {
             // SAFETY: the values are those of the latest call on these rows.
             let objects = row.iter().map(|value| unsafe { object_of(gil, value) });
             page.append(&gil.tuple(objects)?)?;
         }
-        size += buffer.iter().map(|value| BYTES_PER_VALUE + value.size).sum::<u64>();
+        *size += buffer.iter().map(|value| BYTES_PER_VALUE + value.size).sum::<u64>();
     }
-    Ok(if code == MORE && size > 0 { ROW } else { code })
+    let _ = BUFFER.try_with(|it| it.set(buffer));
+    Ok((code, count == most))
 }
 
 /// # Safety

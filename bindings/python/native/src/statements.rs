@@ -15,9 +15,24 @@ pub(crate) fn in_transaction(gil: &Gil, [session]: [Object<'_>; 1]) -> Result<Ow
 
 /// Leaves every conversion and every error to Python, by returning None.
 pub(crate) fn plain_values(gil: &Gil, [parameters, count, adapters]: [Object<'_>; 3]) -> Result<Owned> {
+    match are_plain(parameters, count.unsigned()?, adapters)? {
+        true => parameters.to_tuple(),
+        false => gil.none(),
+    }
+}
+
+pub(crate) fn bind_plain(gil: &Gil, [statement, parameters, count, adapters]: [Object<'_>; 4]) -> Result<Owned> {
     let count = count.unsigned()?;
+    match are_plain(parameters, count, adapters)? {
+        true if count == 0 => gil.integer(OK),
+        true => gil.integer(bind_set(statement.unsigned()?, parameters, &mut Vec::new())?),
+        false => gil.none(),
+    }
+}
+
+fn are_plain(parameters: Object<'_>, count: u64, adapters: Object<'_>) -> Result<bool> {
     let Some(items) = parameters.items().filter(|items| items.len() as u64 == count) else {
-        return gil.none();
+        return Ok(false);
     };
     for item in items {
         let is_storable = match item.content() {
@@ -26,10 +41,10 @@ pub(crate) fn plain_values(gil: &Gil, [parameters, count, adapters]: [Object<'_>
             Content::None | Content::Integer(_) | Content::Float(_) | Content::Bytes(_) => true,
         };
         if !is_storable || !item.has_builtin_class_outside(adapters)? {
-            return gil.none();
+            return Ok(false);
         }
     }
-    parameters.to_tuple()
+    Ok(true)
 }
 
 pub(crate) fn bind(gil: &Gil, [statement, values]: [Object<'_>; 2]) -> Result<Owned> {
@@ -80,6 +95,12 @@ fn value_of(item: Object<'_>, copies: &mut Vec<Owned>) -> Result<Value> {
         Content::Other => return Err(UNCONVERTED),
     }
     Ok(value)
+}
+
+pub(crate) fn commit(gil: &Gil, [guard]: [Object<'_>; 1]) -> Result<Owned> {
+    let (commit, session) = (library()?.commit, guard.value()?);
+    // SAFETY: the closure only calls the library, and no list is borrowed.
+    gil.integer(unsafe { gil.released(|| commit(session)) })
 }
 
 pub(crate) fn change(gil: &Gil, [guard, last_id, count]: [Object<'_>; 3]) -> Result<Owned> {
