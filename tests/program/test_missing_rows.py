@@ -7,15 +7,20 @@ import os
 import random
 import re
 import sqlite3
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 from typing import Any
 
+import libdqlitepy
 import pytest
 from stores import Folder, fails, ok, sql
+from support import wait_until
 from support.harness import Cluster
 from support.program import run
 from support.seeds import chosen_seed
+from support.writers import writers
 
 pytestmark = pytest.mark.usefixtures("isolated")
 
@@ -150,3 +155,55 @@ def test_a_row_that_is_reported_as_not_placed_is_absent(node: Cluster, folder: F
     command = accident(node, folder, "CREATE TABLE t(a); INSERT INTO t VALUES (1), (2), (3)", f"DELETE FROM t; {trigger}")
     assert "Not placed in t: a = 2" in run(*command, "t", "--yes").stdout
     assert sql(node, "SELECT group_concat(a) FROM t") == "1,3"
+
+
+def behind_a_writer(node: Cluster, command: list[str], script: str) -> subprocess.CompletedProcess[str]:
+    """Commits a script after the command has compared the tables, while it waits for the write lock."""
+    addresses = node.list.split(",")
+    writer = libdqlitepy.connect(addresses=addresses, database="app.db", autocommit=True)
+    with ThreadPoolExecutor(1) as pool, closing(writer), libdqlitepy.Client(addresses) as client:
+        writer.execute("BEGIN IMMEDIATE")
+        done = pool.submit(run, *command, "--yes", "--json")
+        wait_until(lambda: done.done() or any(session.waits_for for session in client.sessions().sessions))
+        for statement in [*script.split(";"), "COMMIT"]:
+            writer.execute(statement)
+        return done.result()
+
+
+@pytest.mark.parametrize("key", ["k INTEGER PRIMARY KEY, v", "k, v, PRIMARY KEY (k COLLATE NOCASE)"])
+def test_a_key_that_is_taken_after_the_comparison_keeps_its_row(node: Cluster, folder: Folder, key: str) -> None:
+    replaces = "CREATE TRIGGER replaces BEFORE INSERT ON t BEGIN DELETE FROM t WHERE k = new.k; END"
+    before = f"CREATE TABLE t({key}); {numbers(4)} INSERT INTO t SELECT i, 'old' FROM n"
+    command = accident(node, folder, before, f"DELETE FROM t WHERE k < 4; {replaces}")
+    done = behind_a_writer(node, [*command, "t"], "INSERT INTO t VALUES (1, 'new'), (2, 'old'); DELETE FROM t WHERE k = 4")
+    (table,) = json.loads(done.stdout)["tables"]
+    assert (done.returncode, table["copied"], [row["values"]["k"] for row in table["unplaced"]]) == (1, 1, ["1"])
+    assert sql(node, "SELECT * FROM t ORDER BY k") == "1|new\n2|old\n3|old"
+
+
+@pytest.mark.parametrize("rows", [20, 1500])
+@pytest.mark.parametrize("frees_rowids", [False, True])
+def test_a_row_without_a_key_is_not_doubled(node: Cluster, folder: Folder, rows: int, frees_rowids: bool) -> None:
+    before = f"CREATE TABLE t(v); {numbers(rows)} INSERT INTO t SELECT i FROM n; INSERT INTO t VALUES (2)"
+    command = accident(node, folder, before, "DELETE FROM t WHERE rowid < 4")
+    script = f"DELETE FROM t WHERE rowid > 10 AND v > 2 AND {frees_rowids}; UPDATE t SET rowid = 2 WHERE v = 2 AND {frees_rowids}"
+    assert behind_a_writer(node, [*command, "t"], f"{script}; INSERT INTO t VALUES (1)").returncode == 0
+    assert sql(node, "SELECT v, count(*) FROM t WHERE v < 5 GROUP BY 1") == "1|1\n2|2\n3|1\n4|1"
+
+
+def test_a_schema_that_changes_after_the_comparison_stops_the_copy(node: Cluster, folder: Folder) -> None:
+    command = accident(node, folder, "CREATE TABLE t(a, b); INSERT INTO t VALUES (1, 2)", "DELETE FROM t")
+    done = behind_a_writer(node, [*command, "t"], "ALTER TABLE t ADD c")
+    assert (done.returncode, "nothing was changed: the schema has changed" in done.stderr) == (1, True)
+
+
+@pytest.mark.parametrize("key", ["INTEGER PRIMARY KEY", ""])
+@pytest.mark.parametrize("lost", [10, 2500])
+@pytest.mark.parametrize("rows", [5000, pytest.param(200_000, marks=pytest.mark.long)])
+def test_no_writer_fails_during_the_copy(node: Cluster, folder: Folder, key: str, rows: int, lost: int) -> None:
+    before = f"CREATE TABLE t(k {key}, v); {numbers(rows)} INSERT INTO t SELECT i, hex(randomblob(50)) FROM n"
+    command = accident(node, folder, before, f"DELETE FROM t WHERE k % {rows // lost} = 1")
+    with writers(node.list.split(","), lambda db, number: db.execute("INSERT INTO t(v) VALUES (?)", [number])) as done:
+        copy = run(*command, "t", "--yes", timeout=300)
+    assert (copy.returncode, f"Rows copied: {lost}." in copy.stdout) == (0, True), copy.stderr
+    assert sql(node, "SELECT count(*) FROM t") == str(rows + len(done))

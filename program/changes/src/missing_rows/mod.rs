@@ -1,6 +1,8 @@
 //! `dqlitepy restore --missing-rows`: copies the rows that tables have lost from a past state back into the cluster.
 //!
 //! It only inserts. A row that cannot be inserted as it was is reported with all its values.
+//!
+//! The tables are compared in a snapshot. The write lock is held only to check the missing rows again and to insert them.
 
 mod table;
 
@@ -12,12 +14,11 @@ use dqlitepy_rows::{Database, Source};
 use serde_json::{Map, Value, json};
 
 use crate::states::live::Live;
-use table::{Row, Standing, Table};
+use table::{Row, Standing, Table, Tail, is_refusal};
 
-/// SQLite's codes for a row that the table refuses: SQLITE_CONSTRAINT and SQLITE_MISMATCH.
-const REFUSALS: [i32; 2] = [19, 20];
 /// SQLITE_CONSTRAINT_FOREIGNKEY.
 const FOREIGN_KEY: i32 = 787;
+const ROWS_PER_BATCH: usize = 1000;
 
 /// Why a row was not placed.
 enum Reason {
@@ -41,6 +42,8 @@ pub struct RowCopy<'a> {
     past: Database<'a>,
     present: Live<'a>,
     tables: Vec<Table>,
+    /// The version of the schema that `tables` describes.
+    schema_version: i64,
 }
 
 /// What a copy has done, or would do, in each table.
@@ -54,9 +57,19 @@ struct Tally<'a> {
     unplaced: Vec<(Row, Reason)>,
 }
 
+/// A table's comparison with its past.
+struct Survey<'a> {
+    /// Lacks the missing rows.
+    tally: Tally<'a>,
+    missing: Vec<Row>,
+    /// Is read only if a missing row has no key.
+    tail: Option<Tail>,
+}
+
 impl<'a> RowCopy<'a> {
     pub fn new(past: &'a dyn Source, present: &'a Session, names: &[String]) -> Result<Self> {
         let (past, present) = (Database::open(past)?, Live::new(present)?);
+        let schema_version = present.pragma("schema_version")?;
         let schema = present.schema()?;
         let mut tables: Vec<Table> = Vec::new();
         for name in names {
@@ -64,24 +77,47 @@ impl<'a> RowCopy<'a> {
                 tables.push(Table::new(&past.schema, &schema, name)?);
             }
         }
-        Ok(Self { past, present, tables })
+        Ok(Self {
+            past,
+            present,
+            tables,
+            schema_version,
+        })
     }
 
     /// Counts the missing rows, and changes nothing. Constraints other than the primary key are not checked.
     pub fn plan(&self) -> Result<Outcome<'_>> {
-        let tallies = self.tables.iter().map(|table| self.tally(table, |_| Ok(None)));
+        let tallies = self.tables.iter().map(|table| {
+            let mut missing = 0;
+            let tally = self.compare(table, |_| missing += 1)?;
+            Ok(Tally {
+                copied: missing,
+                ..tally
+            })
+        });
         Ok(Outcome(tallies.collect::<Result<_>>()?))
     }
 
     /// Inserts the missing rows in one transaction. It compares the tables again, because they may have changed since the plan.
     pub fn run(&self) -> Result<Outcome<'_>> {
-        self.present.session.execute_batch("BEGIN IMMEDIATE")?;
-        let done = self.insert_all().and_then(|outcome| {
-            self.present.session.execute_batch("COMMIT")?;
+        let session = self.present.session;
+        let copy = || -> Result<Outcome<'_>> {
+            session.execute_batch("BEGIN")?;
+            let surveys = self.tables.iter().map(|table| self.survey(table));
+            let surveys = surveys.collect::<Result<Vec<_>>>()?;
+            session.execute_batch("ROLLBACK")?;
+            session.execute_batch("BEGIN IMMEDIATE")?;
+            if self.present.pragma("schema_version")? != self.schema_version {
+                return Err(Failure::new(
+                    "the schema has changed meanwhile. What to do: repeat the command",
+                ));
+            }
+            let outcome = self.insert_all(surveys)?;
+            session.execute_batch("COMMIT")?;
             Ok(outcome)
-        });
+        };
         // Closing the session rolls the transaction back.
-        done.map_err(|failure| match failure.cause {
+        copy().map_err(|failure| match failure.cause {
             Cause::Unknown => failure,
             _ => Failure {
                 message: format!("nothing was changed: {failure}"),
@@ -90,11 +126,8 @@ impl<'a> RowCopy<'a> {
         })
     }
 
-    fn insert_all(&self) -> Result<Outcome<'_>> {
-        let tallies = self
-            .tables
-            .iter()
-            .map(|table| self.tally(table, |row| self.insert(table, row)));
+    fn insert_all<'t>(&self, surveys: Vec<Survey<'t>>) -> Result<Outcome<'t>> {
+        let tallies = surveys.into_iter().map(|survey| self.insert_missing(survey));
         let mut tallies = tallies.collect::<Result<Vec<_>>>()?;
         // A foreign key refuses a row whose parent is inserted later, so refused rows are tried until none is accepted.
         // Each round reverses their order, which places a whole chain of parents at once.
@@ -118,8 +151,51 @@ impl<'a> RowCopy<'a> {
         Ok(Outcome(tallies))
     }
 
-    /// Compares a table with its past. `insert` gets each missing row, and returns the reason if the row is refused.
-    fn tally<'t>(&self, table: &'t Table, mut insert: impl FnMut(&Row) -> Result<Option<Reason>>) -> Result<Tally<'t>> {
+    /// Needs the write lock. Other writers, or the triggers of an earlier table, may have added rows since the survey.
+    fn insert_missing<'t>(&self, mut survey: Survey<'t>) -> Result<Tally<'t>> {
+        let table = survey.tally.table;
+        let mut arrivals = loop {
+            match table.arrivals(&self.present, &survey.missing, survey.tail.as_ref())? {
+                Some(arrivals) => break arrivals,
+                // A survey under the lock cannot become outdated.
+                None => {
+                    survey = Survey {
+                        tail: None,
+                        ..self.survey(table)?
+                    }
+                }
+            }
+        };
+        let (mut tally, mut missing) = (survey.tally, Vec::new());
+        for row in survey.missing {
+            let standing = table.standing(&mut arrivals, &row);
+            missing.extend(tally.note(standing, row));
+        }
+        for batch in missing.chunks(ROWS_PER_BATCH) {
+            if table.insert_together(&self.present, batch)? {
+                tally.copied += batch.len() as u64;
+                continue;
+            }
+            for row in batch {
+                match self.insert(table, row)? {
+                    Some(reason) => tally.unplaced.push((row.clone(), reason)),
+                    None => tally.copied += 1,
+                }
+            }
+        }
+        Ok(tally)
+    }
+
+    /// Needs a transaction, so that the tail belongs to the compared state.
+    fn survey<'t>(&self, table: &'t Table) -> Result<Survey<'t>> {
+        let mut missing = Vec::new();
+        let tally = self.compare(table, |row| missing.push(row))?;
+        let tail = table.tail(&self.present, &missing)?;
+        Ok(Survey { tally, missing, tail })
+    }
+
+    /// Compares a table with its past, and passes each missing row to `take`.
+    fn compare<'t>(&self, table: &'t Table, mut take: impl FnMut(Row)) -> Result<Tally<'t>> {
         let mut tally = Tally {
             table,
             present: 0,
@@ -127,15 +203,9 @@ impl<'a> RowCopy<'a> {
             unplaced: Vec::new(),
         };
         table.compare(&self.past, &self.present, |standing, row| {
-            match standing {
-                Standing::Present => tally.present += 1,
-                Standing::KeyIsTaken => tally.unplaced.push((row, Reason::KeyIsTaken)),
-                Standing::Missing => match insert(&row)? {
-                    Some(reason) => tally.unplaced.push((row, reason)),
-                    None => tally.copied += 1,
-                },
+            if let Some(row) = tally.note(standing, row) {
+                take(row);
             }
-            Ok(())
         })?;
         Ok(tally)
     }
@@ -145,17 +215,21 @@ impl<'a> RowCopy<'a> {
         match table.insert(&self.present, row) {
             Ok(0) => Ok(Some(Reason::Ignored)),
             Ok(_) => Ok(None),
-            // A trigger may have rolled the whole transaction back.
-            Err(error)
-                if error
-                    .sqlite_code()
-                    .is_some_and(|code| REFUSALS.contains(&(code & 0xff)))
-                    && self.present.session.in_transaction() =>
-            {
-                Ok(Some(Reason::Refused(error)))
-            }
+            Err(error) if is_refusal(&error, &self.present) => Ok(Some(Reason::Refused(error))),
             Err(error) => Err(error.into()),
         }
+    }
+}
+
+impl Tally<'_> {
+    /// Returns the row if it is missing.
+    fn note(&mut self, standing: Standing, row: Row) -> Option<Row> {
+        match standing {
+            Standing::Present => self.present += 1,
+            Standing::KeyIsTaken => self.unplaced.push((row, Reason::KeyIsTaken)),
+            Standing::Missing => return Some(row),
+        }
+        None
     }
 }
 

@@ -151,4 +151,10 @@ impl Parameters {
         });
         "?".to_owned()
     }
+
+    /// Returns the SQL that stands for the values, in parentheses.
+    pub(crate) fn tuple<'v>(&mut self, values: impl IntoIterator<Item = &'v Value>, encoding: Encoding) -> String {
+        let terms: Vec<String> = values.into_iter().map(|value| self.add(value, encoding)).collect();
+        format!("({})", terms.join(", "))
+    }
 }
