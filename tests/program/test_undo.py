@@ -19,6 +19,7 @@ from support import PROGRAM
 from support.harness import Cluster
 from support.program import run, servers
 from support.seeds import chosen_seed
+from support.writers import writers
 
 pytestmark = pytest.mark.usefixtures("isolated")
 
@@ -216,3 +217,26 @@ def test_the_changes_of_another_cluster_are_refused(node: Cluster, folder: Folde
         assert "another cluster" in fails(*command, "--yes")
         assert "Rows reverted: 3" in ok(*command, "--yes", "--from-cluster", listed(folder)["cluster_id"])
     assert "another cluster" in fails("undo", node.list, "--saved", "app.db.undo", "--yes")
+
+
+def test_children_are_not_scanned_while_their_parents_keep_their_keys(node: Cluster, folder: Folder) -> None:
+    """Writers would wait for such a scan. Here it would fail, because the children's key overflows."""
+    unreadable = (
+        "CREATE TABLE child(x); INSERT INTO child VALUES (-9223372036854775808); ALTER TABLE child ADD t AS (abs(x)) REFERENCES t"
+    )
+    command = accident(node, folder, f"{TABLE} {unreadable}", "UPDATE t SET v = 'wrong'")
+    with writers(node.list.split(","), lambda db, number: db.execute("INSERT INTO t(v) VALUES (?)", [number])) as done:
+        ok(*command, "--yes")
+    assert sql(node, "SELECT group_concat(v) FROM t WHERE k < 4") == "one,two,three"
+    assert sql(node, "SELECT count(*) FROM t") == str(3 + len(done))
+
+
+@pytest.mark.parametrize("rows", [1000, pytest.param(200_000, marks=pytest.mark.long)])
+def test_no_writer_fails_while_a_parent_comes_back(node: Cluster, folder: Folder, rows: int) -> None:
+    numbers = f"WITH RECURSIVE n(i) AS (SELECT 3 UNION ALL SELECT i + 1 FROM n WHERE i < {rows})"
+    command = accident(
+        node, folder, f"{TABLE} {CHILD} {numbers} INSERT INTO child SELECT i, 3 FROM n", "DELETE FROM t WHERE k = 1"
+    )
+    with writers(node.list.split(","), lambda db, number: db.execute("INSERT INTO child VALUES (?, 2)", [-number])) as done:
+        ok(*command, "--yes")
+    assert sql(node, "SELECT count(*) FROM child JOIN t ON t.k = child.t") == str(rows + len(done))

@@ -23,11 +23,20 @@ pub(super) fn apply(live: &Live<'_>, plan: &mut Plan, former: &Former) -> Result
             "cascades are on, probably because the leader has changed. What to do: try again",
         ));
     }
-    let orphans = plan
-        .references
-        .iter()
-        .map(|reference| reference.orphans(live))
-        .collect::<Result<Vec<_>>>()?;
+    // Writers wait meanwhile, so children are scanned only if their parents change, or if triggers may write elsewhere.
+    let runs_triggers = plan.triggers.iter().any(|(_, is_active)| *is_active);
+    let mut checks = Vec::new();
+    for reference in &plan.references {
+        checks.push(
+            match reference
+                .changed_keys(&plan.tables, &mut plan.ready)?
+                .filter(|_| !runs_triggers)
+            {
+                Some([lost, gained]) => (reference.orphans_among(live, &lost)?, Some(gained)),
+                None => (reference.orphans(live)?, None),
+            },
+        );
+    }
     let mut suspended = live.collect(&SCHEMA_COLUMNS, "sqlite_schema WHERE type = 'trigger'", &[])?;
     suspended.retain(|row| {
         let name = row.get(1).and_then(schema_text::from_value);
@@ -48,8 +57,11 @@ pub(super) fn apply(live: &Live<'_>, plan: &mut Plan, former: &Former) -> Result
         &suspended,
     )?;
     let mut records = Vec::new();
-    for (reference, before) in plan.references.iter().zip(&orphans) {
-        let after = reference.orphans(live)?;
+    for (reference, (before, gained)) in plan.references.iter().zip(&checks) {
+        let after = match gained {
+            Some(keys) => reference.orphans_among(live, keys)?,
+            None => reference.orphans(live)?,
+        };
         let (added, removed) = (surplus(&after, before), surplus(before, &after));
         if !added.is_empty() {
             reference.refuse(live, &surplus(&added, &former.orphans(reference, &added)?))?;

@@ -300,9 +300,12 @@ fn show_json(plan: &mut Plan, request: &Request, saved: Option<&str>) -> Result<
 
 /// Returns the plan, unless rows may have moved to other keys.
 fn checked_plan(live: &Live<'_>, request: &mut Request, options: &Undo) -> Result<Plan> {
+    let schema_version = Some(live.pragma("schema_version")?);
     let plan = Plan::new(live, request, &options.stale_indexes)?;
-    if request.schema_version != Some(live.pragma("schema_version")?) {
+    if request.schema_version != schema_version {
         moves::refuse_renumbered_rows(live, &plan, &mut request.wanted)?;
+        // The rowids now hold until the next VACUUM, so the plan under the write lock need not read whole tables again.
+        request.schema_version = schema_version;
     }
     if !options.stable_keys {
         moves::refuse_changed_keys(&plan, &mut request.wanted)?;

@@ -6,8 +6,11 @@ use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_base::output::quoted_identifier;
 use dqlitepy_rows::{Schema, Table, Value, schema_text};
 
+use super::list::List;
 use crate::render::sql::describe;
-use crate::states::live::Live;
+use crate::states::live::{Live, Parameters};
+
+const PARAMETERS_PER_QUERY: usize = 2000;
 
 /// A table and some of its columns.
 pub(super) struct Columns {
@@ -76,7 +79,49 @@ impl Reference {
             .collect())
     }
 
-    /// `PRAGMA foreign_key_check` would not tell the rows of a table WITHOUT ROWID apart.
+    /// Returns the keys that children lose and gain by the changes. Returns None if the changes can also affect other children.
+    pub(super) fn changed_keys(&self, tables: &[Table], changes: &mut List) -> Result<Option<[Vec<Vec<Value>>; 2]>> {
+        let (mut keys, mut affects_others) = ([Vec::new(), Vec::new()], false);
+        changes.read(tables, |index, batch| {
+            let table = &tables[index];
+            // Rows lack their virtual generated columns.
+            affects_others |= [&self.child, &self.parent].iter().any(|side| {
+                side.table.eq_ignore_ascii_case(&table.name)
+                    && side.names.iter().any(|name| table.column(name).is_none())
+            });
+            for change in &batch {
+                let of = |side: &Columns| {
+                    [&change.before, &change.after].map(|row| side.values(table, &row.as_ref()?.values))
+                };
+                let (child, parent) = (of(&self.child), of(&self.parent));
+                affects_others |= parent[0] != parent[1];
+                if child[0] != child[1] && !affects_others {
+                    keys.iter_mut().zip(child).for_each(|(keys, key)| keys.extend(key));
+                }
+            }
+            Ok(())
+        })?;
+        Ok((!affects_others).then_some(keys))
+    }
+
+    /// Returns those of the children's keys that have no parent, without reading the children.
+    pub(super) fn orphans_among(&self, live: &Live<'_>, keys: &[Vec<Value>]) -> Result<Orphans> {
+        let columns: Vec<String> = (1..=self.child.names.len())
+            .map(|number| format!("c.column{number}"))
+            .collect();
+        let mut orphans = Orphans::new();
+        for batch in keys.chunks((PARAMETERS_PER_QUERY / columns.len().max(1)).max(1)) {
+            let mut parameters = Parameters::default();
+            let tuples: Vec<String> = batch.iter().map(|key| parameters.tuple(key, live.encoding)).collect();
+            let from = self.without_parent(&format!("(VALUES {})", tuples.join(", ")), &columns);
+            live.select(&columns, &from, &parameters.0, |key| {
+                *orphans.entry(key).or_default() += 1
+            })?;
+        }
+        Ok(orphans)
+    }
+
+    /// Scans the children. `PRAGMA foreign_key_check` would not tell the rows of a table WITHOUT ROWID apart.
     pub(super) fn orphans(&self, live: &Live<'_>) -> Result<Orphans> {
         let columns: Vec<String> = self
             .child
@@ -84,10 +129,18 @@ impl Reference {
             .iter()
             .map(|name| format!("c.{}", quoted_identifier(name)))
             .collect();
+        let from = self.without_parent(&quoted_identifier(&self.child.table), &columns);
+        let mut orphans = Orphans::new();
+        live.select(&columns, &from, &[], |key| *orphans.entry(key).or_default() += 1)?;
+        Ok(orphans)
+    }
+
+    /// Returns the FROM clause for the rows of `children`, named `c`, whose `columns` refer to nothing.
+    fn without_parent(&self, children: &str, columns: &[String]) -> String {
         let mut conditions: Vec<String> = columns.iter().map(|column| format!("{column} NOT NULL")).collect();
         // The plus makes SQLite use the parent's affinity, as a foreign key does.
         let equal = |(parent, child): (&String, _)| format!("p.{} = +{child}", quoted_identifier(parent));
-        let matches: Vec<String> = self.parent.names.iter().zip(&columns).map(equal).collect();
+        let matches: Vec<String> = self.parent.names.iter().zip(columns).map(equal).collect();
         if !matches.is_empty() {
             let parent = quoted_identifier(&self.parent.table);
             conditions.push(format!(
@@ -95,14 +148,7 @@ impl Reference {
                 matches.join(" AND ")
             ));
         }
-        let from = format!(
-            "{} AS c WHERE {}",
-            quoted_identifier(&self.child.table),
-            conditions.join(" AND ")
-        );
-        let mut orphans = Orphans::new();
-        live.select(&columns, &from, &[], |key| *orphans.entry(key).or_default() += 1)?;
-        Ok(orphans)
+        format!("{children} AS c WHERE {}", conditions.join(" AND "))
     }
 
     pub(super) fn refuse(&self, live: &Live<'_>, orphans: &Orphans) -> Result<()> {
