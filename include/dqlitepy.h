@@ -916,9 +916,9 @@ int dqlitepy_rows_row(dqlitepy_handle rows,
 /**
  * Closes a query's rows, even if some are unread. Borrowed values become invalid.
  *
- * The remaining rows are read and discarded if there are only a few, if the statement writes, or if closing the connection would
- * lose the session's transaction, temporary tables or settings. Otherwise the connection is closed, and the session opens a new
- * one when it needs it.
+ * A statement that writes runs to its end. A read is stopped: its transaction stays open, and errors in its unread rows are not
+ * reported. A leader of go-dqlite cannot stop a read, so its rows are discarded as they arrive, or the session connects again if
+ * it loses nothing by that.
  *
  * @param rows the rows, which are closed whatever is returned
  * @note Blocks for the session's timeout at most.
@@ -1500,6 +1500,7 @@ int dqlitepy_session_set_max_result(dqlitepy_handle session,
 /**
  * Lets dqlitepy_session_prepare return a SELECT without asking a leader on another host, which saves a round trip.
  *
+ * Inside a transaction, the same holds for INSERT, UPDATE and DELETE without RETURNING, wherever the leader is.
  * The statement's first run then reports the errors in its text. This suits drivers that prepare and run in one call.
  *
  * @param session the session
@@ -3135,6 +3136,57 @@ int dqlitepy_client_leader(dqlitepy_handle handle, char **address_out);
 int dqlitepy_client_cluster(dqlitepy_handle handle, char **json_out);
 
 /**
+ * Sums up the statements that the cluster's members have run since their starts, by their text without literals.
+ *
+ * The result is a JSON object with two lists. `members` is that of dqlitepy_client_sessions, and names the members whose
+ * statements are missing. `statements` has objects such as `{"kind": "statement", "text": "SELECT a FROM t WHERE id = ?", "calls":
+ * 12, "rows": 12, "total_us": 310, "longest_us": 95, "waited_us": 0, "held_us": 0}`, the costliest first. `dqlitepy help statements`
+ * explains the fields. With TLS the client needs a member's certificate.
+ *
+ * @param handle the client
+ * @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
+ * @note Blocks until the members have answered, for the client's timeout at most. Each follower has 3 s to answer.
+ * @return as dqlitepy_client_sessions
+ * @since 0.10.0
+ */
+int dqlitepy_client_statements(dqlitepy_handle handle,
+                               char **json_out);
+
+/**
+ * Asks one member for its metrics, in the JSON format of dqlitepy_node_metrics. With TLS the client needs a member's certificate.
+ *
+ * @param handle the client
+ * @param address NUL-terminated UTF-8 "host:port" of the member
+ * @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
+ * @note Blocks until the member has answered, for the client's timeout at most.
+ * @return DQLITEPY_MISUSE if the member runs go-dqlite; otherwise as dqlitepy_client_status
+ * @since 0.10.0
+ */
+int dqlitepy_client_member_metrics(dqlitepy_handle handle,
+                                   const char *address,
+                                   char **json_out);
+
+/**
+ * Returns the names of all columns in one call, and tells whether all rows have arrived.
+ *
+ * @param rows the rows
+ * @param names room for `room` strings, which are valid until the rows are closed. Further columns are left out
+ * @param types the same for the declared types, which are NULL for expressions; may be NULL
+ * @param room the length of both arrays
+ * @param columns_out receives the number of columns, which may exceed `room`
+ * @param complete_out receives 1 if all rows have arrived, so that no later call on them blocks, and otherwise 0
+ * @note Does not block.
+ * @return as dqlitepy_rows_column_info, but without `types` no descriptions are needed
+ * @since 0.10.0
+ */
+int dqlitepy_rows_head(dqlitepy_handle rows,
+                       const char **names,
+                       const char **types,
+                       uint64_t room,
+                       int *columns_out,
+                       int *complete_out);
+
+/**
  * Lets the leader end the open transaction for another writer, if every change in it has failed.
  *
  * A driver that begins transactions implicitly calls this after a failed first change, because its user may never roll back. The offer
@@ -4074,9 +4126,9 @@ int dqlitepy_node_set_idle_transaction_timeout(dqlitepy_handle handle,
 
 /**
  * Sets the slow-statement threshold. The node logs a warning for each statement that takes at least this long, including its
- * wait for the write lock and its commit.
+ * wait for the write lock and its commit, and for each transaction that holds the write lock this long.
  *
- * The warning omits bound parameters, and replaces each string in single quotes, blob and number in the SQL with `?`.
+ * The warning omits bound parameters, and replaces each string, blob and number in the SQL with `?`.
  *
  * Before the start, prefer dqlitepy_node_set_option with the key "slow_statement_ms".
  *

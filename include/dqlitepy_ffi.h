@@ -256,6 +256,9 @@ int dqlitepy_client_add(dqlitepy_handle handle, dqlitepy_node_id id, const char 
 int dqlitepy_client_remove(dqlitepy_handle handle, dqlitepy_node_id id);
 int dqlitepy_client_leader(dqlitepy_handle handle, char **address_out);
 int dqlitepy_client_cluster(dqlitepy_handle handle, char **json_out);
+int dqlitepy_client_statements(dqlitepy_handle handle, char **json_out);
+int dqlitepy_client_member_metrics(dqlitepy_handle handle, const char *address, char **json_out);
+int dqlitepy_rows_head(dqlitepy_handle rows, const char **names, const char **types, uint64_t room, int *columns_out, int *complete_out);
 int dqlitepy_session_offer_lock(dqlitepy_handle session);
 int dqlitepy_sql_classify(const char *sql, int64_t sql_size, char **keyword_out, int *flags_out);
 int dqlitepy_session_request(dqlitepy_handle session, uint64_t number, int how, const void *request, uint64_t size, dqlitepy_completion *result_out);

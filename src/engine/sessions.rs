@@ -4,7 +4,7 @@
 //! loop's lock during each call and passes only pointers that are valid for the call. `node` is NULL if the C engine runs without
 //! a Rust node, as in benches/engine.rs.
 
-use std::ffi::{CStr, c_char, c_int, c_uint};
+use std::ffi::{CStr, c_char, c_int, c_uint, c_void};
 use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::slice;
@@ -14,9 +14,14 @@ use socket2::SockRef;
 use super::boundary::caught;
 use super::visit::millis;
 use super::{Callbacks, sys, write_text};
-use crate::monitoring::{self, Cause, Facts, LONGEST_STATEMENT, Monitor, Texts, Times, Verdict};
+use crate::monitoring::{self, Cause, Facts, LONGEST_STATEMENT, LONGEST_SUMMED, Monitor, Texts, Times, Verdict};
 
 type Node<'a> = Option<&'a Callbacks>;
+
+// vendor/glue/sqlite_additions.h documents it.
+unsafe extern "C" {
+    fn glue_sqlite_took_for_string(stmt: *mut c_void, word: *const c_char, size: u32) -> bool;
+}
 
 type Message = [c_char; sys::GLUE_ERRMSG_SIZE as usize];
 
@@ -126,6 +131,58 @@ extern "C" fn glue_monitor_serial_of(node: Node, id: u64) -> u64 {
 #[unsafe(no_mangle)]
 extern "C" fn glue_monitor_count_statement(node: Node, times: &Times, writes: bool) -> bool {
     with(node, |monitor| monitor.count_statement(times, writes))
+}
+
+/// Returns the key of a statement's line in the totals. `sql` is the text of `stmt`, which no other thread uses.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_monitor_line_of_statement(node: Node, stmt: *mut c_void, sql: *const c_char) -> u64 {
+    // SAFETY: the glue passes a C string, and strnlen counts only its bytes.
+    let start = unsafe { slice::from_raw_parts(sql.cast(), libc::strnlen(sql, LONGEST_SUMMED + 1)) };
+    // SAFETY: the glue passes a statement, and the word has that many bytes.
+    let is_string = |word: &[u8]| unsafe { glue_sqlite_took_for_string(stmt, word.as_ptr().cast(), word.len() as u32) };
+    with(node, |monitor| monitor.line_of_statement(start, &is_string))
+}
+
+/// Returns the key of the line in the totals for the process of an extension's session.
+#[unsafe(no_mangle)]
+extern "C" fn glue_monitor_line_of_process(node: Node, view: &View) -> u64 {
+    with(node, |monitor| monitor.line_of_process(&view.texts()))
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn glue_monitor_has_line(node: Node, key: u64) -> bool {
+    with(node, |monitor| monitor.has_line(key))
+}
+
+/// Adds a statement that has ended to the line `times->line`. `locked`: its transaction has had the write lock.
+#[unsafe(no_mangle)]
+extern "C" fn glue_monitor_sum_up(node: Node, times: &mut Times, calls: u64, rows: u64, locked: bool) {
+    with(node, |monitor| monitor.sum_up(times, calls, rows, locked));
+}
+
+/// Adds the time under the write lock, which has ended at `now`. True: the transaction is to be logged as slow.
+#[unsafe(no_mangle)]
+extern "C" fn glue_monitor_release(node: Node, times: &Times, now: u64) -> bool {
+    with(node, |monitor| monitor.release(times, now))
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn glue_monitor_log_holder(node: Node, view: &View, released: u64) {
+    with(node, |monitor| monitor.log_holder(&view.facts, view.texts(), released));
+}
+
+/// Writes the entries of the answer STATEMENTS if `size` suffices, and returns the size that they need.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_monitor_encode_totals(node: Node, room: *mut u8, size: usize) -> usize {
+    with(node, |monitor| {
+        let mut entries = Vec::new();
+        monitor.totals().iter().for_each(|line| line.encode(&mut entries));
+        if !entries.is_empty() && entries.len() <= size {
+            // SAFETY: the glue passes room for `size` bytes.
+            unsafe { room.copy_from_nonoverlapping(entries.as_ptr(), entries.len()) };
+        }
+        entries.len()
+    })
 }
 
 /// Notes a statement that has succeeded inside a transaction. True: it has to fail, so that its client gives the write lock up.

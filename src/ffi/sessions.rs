@@ -1,13 +1,17 @@
 //! Exports the functions with which an operator lists, ends and limits the sessions of a cluster.
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::ffi::{c_char, c_int, c_uint, c_ulonglong};
 use std::time::Duration;
 
-use crate::client::{Client, MemberSessions, SessionInfo, Stop};
+use crate::client::{Client, MemberList, SessionInfo, Stop};
 use crate::ffi::guard::{guard_on, with};
 use crate::ffi::options::configure;
 use crate::ffi::{alloc, args, dqlitepy_handle, object};
+use crate::net::Address;
 use crate::render::Tree;
+use crate::wire::{Subject, Totals};
 
 /// Lists the client sessions on all cluster members, and shows which ones hold or wait for a write lock.
 ///
@@ -35,7 +39,7 @@ pub unsafe extern "C" fn dqlitepy_client_sessions(handle: dqlitepy_handle, json_
         with(unsafe { args::out_text(json_out, "json_out") }, |out| {
             let all = object::<Client>(handle)?.counted(Client::sessions)?;
             let sessions = all.iter().flat_map(|it| {
-                let sessions = it.sessions.iter().flatten();
+                let sessions = it.list.iter().flatten();
                 sessions.map(|session| session_tree(&it.member.address, session))
             });
             let tree = Tree::Object(vec![
@@ -48,8 +52,95 @@ pub unsafe extern "C" fn dqlitepy_client_sessions(handle: dqlitepy_handle, json_
     )
 }
 
-fn member_tree(it: &MemberSessions) -> Tree {
-    let error = it.sessions.as_ref().err();
+/// Sums up the statements that the cluster's members have run since their starts, by their text without literals.
+///
+/// The result is a JSON object with two lists. `members` is that of dqlitepy_client_sessions, and names the members whose
+/// statements are missing. `statements` has objects such as `{"kind": "statement", "text": "SELECT a FROM t WHERE id = ?", "calls":
+/// 12, "rows": 12, "total_us": 310, "longest_us": 95, "waited_us": 0, "held_us": 0}`, the costliest first. `dqlitepy help statements`
+/// explains the fields. With TLS the client needs a member's certificate.
+///
+/// @param handle the client
+/// @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
+/// @note Blocks until the members have answered, for the client's timeout at most. Each follower has 3 s to answer.
+/// @return as dqlitepy_client_sessions
+/// @since 0.10.0
+///
+/// # Safety
+/// `json_out` is NULL or writable.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_client_statements(handle: dqlitepy_handle, json_out: *mut *mut c_char) -> c_int {
+    // SAFETY: the caller's promise.
+    guard_on(
+        handle,
+        with(unsafe { args::out_text(json_out, "json_out") }, |out| {
+            let all = object::<Client>(handle)?.counted(Client::statements)?;
+            let mut sums = BTreeMap::<_, Totals>::new();
+            for line in all.iter().flat_map(|it| it.list.iter().flatten()) {
+                sums.entry((line.subject, &*line.text)).or_default().add(&line.totals);
+            }
+            let mut sums = Vec::from_iter(sums);
+            sums.sort_by_key(|(_, totals)| Reverse(totals.cost()));
+            let tree = Tree::Object(vec![
+                ("members", Tree::list(&all, member_tree)),
+                ("statements", Tree::list(sums, statement_tree)),
+            ]);
+            *out = alloc::handed_over(tree.into_json())?;
+            Ok(())
+        }),
+    )
+}
+
+fn statement_tree(((subject, text), totals): ((Subject, &str), Totals)) -> Tree {
+    let micros = |nanos: u64| Tree::Number(nanos / 1000);
+    let kind = match subject {
+        Subject::Statement => "statement",
+        Subject::Extension => "extension",
+        Subject::Dropped => "dropped",
+    };
+    Tree::Object(vec![
+        ("kind", Tree::text(kind)),
+        ("text", Tree::text(text)),
+        ("calls", Tree::Number(totals.calls)),
+        ("rows", Tree::Number(totals.rows)),
+        ("total_us", micros(totals.time)),
+        ("longest_us", micros(totals.longest)),
+        ("waited_us", micros(totals.waited)),
+        ("held_us", micros(totals.held)),
+    ])
+}
+
+/// Asks one member for its metrics, in the JSON format of dqlitepy_node_metrics. With TLS the client needs a member's certificate.
+///
+/// @param handle the client
+/// @param address NUL-terminated UTF-8 "host:port" of the member
+/// @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
+/// @note Blocks until the member has answered, for the client's timeout at most.
+/// @return DQLITEPY_MISUSE if the member runs go-dqlite; otherwise as dqlitepy_client_status
+/// @since 0.10.0
+///
+/// # Safety
+/// `address` is NULL or a NUL-terminated string, `json_out` is NULL or writable.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_client_member_metrics(
+    handle: dqlitepy_handle,
+    address: *const c_char,
+    json_out: *mut *mut c_char,
+) -> c_int {
+    // SAFETY: the caller's promise.
+    guard_on(
+        handle,
+        with(unsafe { args::out_text(json_out, "json_out") }, |out| {
+            // SAFETY: the caller's promise.
+            let address = Address::parse_peer(unsafe { args::text(address, "address") }?, "address")?;
+            let json = object::<Client>(handle)?.counted(|client| client.member_metrics(&address.to_string()))?;
+            *out = alloc::handed_over(String::from_utf8_lossy(&json).into_owned().into_bytes())?;
+            Ok(())
+        }),
+    )
+}
+
+fn member_tree<T>(it: &MemberList<T>) -> Tree {
+    let error = it.list.as_ref().err();
     Tree::Object(vec![
         ("id", Tree::Number(it.member.id)),
         ("address", Tree::text(&it.member.address)),
@@ -137,9 +228,9 @@ pub extern "C" fn dqlitepy_node_set_idle_transaction_timeout(handle: dqlitepy_ha
 }
 
 /// Sets the slow-statement threshold. The node logs a warning for each statement that takes at least this long, including its
-/// wait for the write lock and its commit.
+/// wait for the write lock and its commit, and for each transaction that holds the write lock this long.
 ///
-/// The warning omits bound parameters, and replaces each string in single quotes, blob and number in the SQL with `?`.
+/// The warning omits bound parameters, and replaces each string, blob and number in the SQL with `?`.
 ///
 /// Before the start, prefer dqlitepy_node_set_option with the key "slow_statement_ms".
 ///

@@ -47,6 +47,14 @@ pub(crate) struct Times {
     pub(super) probed: u64,
     /// The number of such probes.
     pub(super) probes: u32,
+    /// The key of the latest statement's line in the totals.
+    pub(super) line: u64,
+    /// The time at which the transaction took the write lock, until the totals have that.
+    pub(super) held_since: u64,
+    /// The key of the line to which the time under that lock is added.
+    pub(super) holder_line: u64,
+    /// The nanoseconds of that time in which statements or the commit ran.
+    pub(super) held_busy: u64,
     /// Whether the client has declared its transaction empty, and no write has succeeded since.
     pub(super) is_empty: bool,
 }
@@ -65,6 +73,12 @@ impl Times {
     /// Returns the duration of the latest statement, in nanoseconds. The statement must have ended.
     pub(super) fn total(&self) -> u64 {
         self.ended.saturating_sub(self.statement)
+    }
+
+    /// Returns the nanoseconds that the latest statement ran, without its wait for the write lock and its commit.
+    pub(super) fn run(&self) -> u64 {
+        let others = self.wait().unwrap_or(0) + self.commit().unwrap_or(0);
+        self.total().saturating_sub(others)
     }
 
     /// Returns the nanoseconds that the latest statement waited for the write lock, or None if it did not wait.

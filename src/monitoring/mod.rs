@@ -1,10 +1,11 @@
-//! Monitors a node's client sessions: derives their states, collects metrics, logs warnings, and decides which idle transactions
-//! to end.
+//! Monitors a node's client sessions: derives their states, collects metrics and totals, logs warnings, and decides which idle
+//! transactions to end.
 //!
 //! The C code in vendor/glue records timestamps and calls this module through `engine/sessions.rs`. It holds the event loop's
 //! lock during these calls, so nothing here blocks.
 
 mod facts;
+mod ledger;
 mod literals;
 mod monitor;
 #[cfg(test)]
@@ -13,6 +14,7 @@ mod tests;
 use std::fs;
 
 pub(crate) use facts::{Facts, LONGEST_STATEMENT, Texts, Times};
+pub(crate) use ledger::LONGEST_SUMMED;
 pub(crate) use monitor::{Cause, Limits, Monitor, Verdict};
 
 use crate::wire::Process;

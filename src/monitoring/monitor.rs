@@ -8,11 +8,12 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::facts::{EMPTY_IDLE, Facts, Texts, Times};
-use super::literals::without_literals;
+use super::ledger::{Key, Ledger};
+use super::literals::{IsString, without_literals};
 use crate::fork;
 use crate::log;
 use crate::metrics::{Families, Histogram, Label};
-use crate::wire::{SESSION_ENDED, SessionInfo, State};
+use crate::wire::{Process, SESSION_ENDED, SessionInfo, State, StatementLine, Subject, Totals};
 
 /// The time that a write lock must block other sessions before a warning is logged. The warning repeats at most once per
 /// `LOG_AGAIN`.
@@ -34,7 +35,7 @@ const MEMBERS: usize = 256;
 pub(crate) struct Limits {
     /// The idle timeout of transactions. A transaction is rolled back when its client has sent nothing for this long.
     pub(crate) idle_transaction: Option<Duration>,
-    /// The slow-statement threshold. Statements that take at least this long are logged.
+    /// The slow-statement threshold. Statements and write locks that take at least this long are logged.
     pub(crate) slow_statement: Option<Duration>,
 }
 
@@ -79,6 +80,7 @@ pub(crate) enum Verdict {
 pub(crate) struct Monitor {
     /// The prefix of each log line: "node ID at ADDRESS".
     node: String,
+    address: String,
     limits: Limits,
     /// The threshold for logging a statement as slow, in nanoseconds. `u64::MAX` disables this logging.
     slow: u64,
@@ -91,6 +93,8 @@ pub(crate) struct Monitor {
     syncs: Histogram,
     lock_waits: Histogram,
     slow_statements: AtomicU64,
+    /// Every caller holds the loop lock, so nobody waits for this one.
+    ledger: Mutex<Ledger>,
     stops: [AtomicU64; CAUSES.len()],
     started: Instant,
     /// The id of each cluster member, with the time at which its last Raft message arrived.
@@ -101,6 +105,7 @@ impl Monitor {
     pub(crate) fn new(id: u64, address: &str, limits: Limits) -> Self {
         Self {
             node: format!("node {id} at {address}"),
+            address: address.to_owned(),
             limits,
             slow: limits.slow_statement.map_or(u64::MAX, nanos),
             first_id: 1_000_000_000 + fork::random() % 8_000_000_000,
@@ -109,6 +114,7 @@ impl Monitor {
             syncs: Histogram::default(),
             lock_waits: Histogram::default(),
             slow_statements: AtomicU64::new(0),
+            ledger: Mutex::new(Ledger::new()),
             stops: Default::default(),
             started: Instant::now(),
             heard: Mutex::default(),
@@ -152,17 +158,99 @@ impl Monitor {
         self.syncs.add(nanos);
     }
 
+    /// Returns the key of a statement's line in the totals.
+    #[inline]
+    pub(crate) fn line_of_statement(&self, sql: &[u8], is_string: IsString<'_>) -> Key {
+        self.ledger.lock().line_of_statement(sql, is_string)
+    }
+
+    pub(crate) fn has_line(&self, key: Key) -> bool {
+        self.ledger.lock().has(key)
+    }
+
+    /// Returns the key of the line for the process of a session of the extension.
+    pub(crate) fn line_of_process(&self, texts: &Texts) -> Key {
+        let process = texts.process.as_ref().map(Process::announcement);
+        // Each session of the process has another port.
+        let place = texts.peer.rsplit_once(':').map_or(&*self.address, |(host, _)| host);
+        let text = format!("{} at {place}", process.as_deref().map_or("process", str::trim_end));
+        self.ledger.lock().line_of(Subject::Extension, &text)
+    }
+
+    /// Adds a finished statement to the line `times.line`. `locked` says whether its transaction has had the write lock.
+    #[inline]
+    pub(crate) fn sum_up(&self, times: &mut Times, calls: u64, rows: u64, locked: bool) {
+        let more = Totals {
+            calls,
+            rows,
+            time: times.total(),
+            longest: times.total(),
+            waited: times.wait().unwrap_or(0),
+            held: 0,
+        };
+        let mut ledger = self.ledger.lock();
+        ledger.add(times.line, &more);
+        let began = times.statement.max(times.wait_ended);
+        let is_refused = times.wait_began != 0 && times.wait_ended == 0 && times.commit == 0;
+        if locked && !is_refused && times.held_since == 0 {
+            (times.held_since, times.holder_line, times.held_busy) = (began, times.line, 0);
+        }
+        if times.held_since != 0 {
+            times.held_busy += times.ended.saturating_sub(began);
+            if times.holder_line != times.line && ledger.is_vague(times.holder_line) && !ledger.is_vague(times.line) {
+                times.holder_line = times.line;
+            }
+        }
+    }
+
+    /// Adds the time for which a session has held the write lock until `now`. Returns true if the transaction is to be logged.
+    pub(crate) fn release(&self, times: &Times, now: u64) -> bool {
+        let more = Totals {
+            held: now.saturating_sub(times.held_since),
+            ..Totals::default()
+        };
+        self.ledger.lock().add(times.holder_line, &more);
+        // A statement that is a transaction by itself is logged as a statement.
+        more.held >= self.slow && (times.held_since < times.statement || now != times.ended)
+    }
+
+    pub(crate) fn log_holder(&self, facts: &Facts, texts: Texts, released: u64) {
+        let (times, session) = (&facts.times, self.describe(facts, texts));
+        let held = released.saturating_sub(times.held_since);
+        let first = self.ledger.lock().statement(times.holder_line);
+        log::warn(format_args!(
+            "{}: slow transaction (held the write lock for {}, {} of it idle) of {} on {:?}{}",
+            self.node,
+            Seconds(Duration::from_nanos(held)),
+            Seconds(Duration::from_nanos(held.saturating_sub(times.held_busy))),
+            Who(&session),
+            database(&session),
+            first
+                .map(|sql| format!(", which began with: {sql}"))
+                .unwrap_or_default()
+        ));
+    }
+
+    pub(crate) fn totals(&self) -> Vec<StatementLine> {
+        self.ledger.lock().lines()
+    }
+
     pub(crate) fn log_slow(&self, facts: &Facts, texts: Texts) {
         self.slow_statements.fetch_add(1, Ordering::Relaxed);
         let (times, session) = (&facts.times, self.describe(facts, texts));
         let mut took = Seconds(Duration::from_nanos(times.total())).to_string();
-        for (part, purpose) in [(times.wait(), "the write lock"), (times.commit(), "the commit")] {
+        for (part, purpose) in [
+            (Some(times.run()), "running"),
+            (times.wait(), "waiting for the write lock"),
+            (times.commit(), "for the commit"),
+        ] {
             if let Some(part) = part {
-                let _ = write!(took, ", {} for {purpose}", Seconds(Duration::from_nanos(part)));
+                let _ = write!(took, ", {} {purpose}", Seconds(Duration::from_nanos(part)));
             }
         }
         let (node, who, database) = (&self.node, Who(&session), database(&session));
-        let statement = statement(&session);
+        let masked = self.ledger.lock().statement(times.line);
+        let statement = masked.map_or_else(|| statement(&session), |sql| format!(": {sql}"));
         log::warn(format_args!(
             "{node}: slow statement ({took}) of {who} on {database:?}{statement}"
         ));

@@ -84,7 +84,14 @@ fn values_are_removed_and_names_stay() {
             "VALUES ('it''s', x'00ff', 12, -1.5e-3, .5, 0xFF, 1_000)",
             "VALUES (?, ?, ?, -?, ?, ?, ?)",
         ),
-        ("SELECT \"a'1\", [b'2], `c'3`, 'x'", "SELECT \"a'1\", [b'2], `c'3`, ?"),
+        (
+            "SELECT \"a'1\".b, [b'2], `c'3`, 'x'",
+            "SELECT \"a'1\".b, [b'2], `c'3`, ?",
+        ),
+        (
+            "SELECT \"x\" FROM \"t\" WHERE a IS DISTINCT FROM \"y\"",
+            "SELECT ? FROM \"t\" WHERE a IS DISTINCT FROM ?",
+        ),
         ("SELECT -- it's\n\t1 /* 'a */ + größe\x1b", "SELECT ? + größe"),
         ("SELECT max'a', 'cut", "SELECT max?, ?"),
     ] {

@@ -292,12 +292,32 @@ def test_slow_statements_are_logged_without_their_values(start, log):
     holder.execute("ROLLBACK")
     written.result(60)
     (line,) = logged(log, "INSERT INTO t")
-    times = r"\([\d.]+ s, [\d.]+ s for the write lock, [\d.]+ s for the commit\)"
+    times = r"\([\d.]+ s, [\d.]+ s running, [\d.]+ s waiting for the write lock, [\d.]+ s for the commit\)"
     assert re.search(rf'slow statement {times} of session {session} .* on "app.db": INSERT INTO t VALUES ', line)
     assert line.endswith("VALUES (?), (?), (?)")
     for _ in range(20):
         waiter.execute("SELECT 1").fetchall()
     assert 1 <= place.metric("slow_statements_total") < 20
+
+
+@pytest.mark.parametrize("end", ["COMMIT", "ROLLBACK", "close", "operator"])
+@pytest.mark.parametrize("begin", ["BEGIN", "BEGIN IMMEDIATE"])
+def test_a_transaction_that_holds_the_lock_for_long_is_logged(start, log, begin, end):
+    place = start(slow_statement_ms=300)
+    with wire.Wire(place.node.address) as holder:
+        holder.open("app.db")
+        for sql in begin, 'INSERT INTO "t" ("a") VALUES ("secret")', "DELETE FROM t":
+            holder.execute(sql)
+        wait_until(lambda: place.session("idle_in_transaction").state_ms > 300)
+        session = place.session("idle_in_transaction").id
+        if end == "operator":
+            place.client.end_session(session)
+        elif end != "close":
+            holder.execute(end)
+    (line,) = logged(log, "slow transaction")
+    held, idle = re.search(rf"write lock for ([\d.]+) s, ([\d.]+) s of it idle\) of session {session} \(\S+:\d+\)", line).groups()
+    assert 0.3 <= float(idle) <= float(held)
+    assert line.endswith('on "app.db", which began with: INSERT INTO "t" ("a") VALUES (?)')
 
 
 def test_histograms_count_statements_commits_and_syncs(place):

@@ -275,6 +275,8 @@ unsafe extern "C" {
     pub(crate) fn dqlitepy_client_remove(handle: u64, id: u64) -> c_int;
     pub(crate) fn dqlitepy_client_leader(handle: u64, address_out: *mut *mut c_char) -> c_int;
     pub(crate) fn dqlitepy_client_cluster(handle: u64, json_out: *mut *mut c_char) -> c_int;
+    pub(crate) fn dqlitepy_client_statements(handle: u64, json_out: *mut *mut c_char) -> c_int;
+    pub(crate) fn dqlitepy_client_member_metrics(handle: u64, address: *const c_char, json_out: *mut *mut c_char) -> c_int;
     pub(crate) fn dqlitepy_node_recover(handle: u64) -> c_int;
     pub(crate) fn dqlitepy_node_check_recovery(handle: u64) -> c_int;
     pub(crate) fn dqlitepy_node_change_address(handle: u64) -> c_int;

@@ -190,6 +190,12 @@ impl Client {
         Sessions::from_json(&parse_json(&json)?).ok_or_else(|| unreadable(&json))
     }
 
+    /// Sums up the statements of all members. `dqlitepy_client_statements` in dqlitepy.h describes the result. Since 0.10.
+    pub fn statements(&self) -> Result<Value> {
+        // SAFETY: the function writes a string for us to free.
+        parse_json(&unsafe { text_output(|out| ffi::dqlitepy_client_statements(self.handle, out)) }?)
+    }
+
     /// Ends a session: its statement fails, its transaction is rolled back, and its write lock is released. Since 0.3.
     pub fn end_session(&self, id: u64) -> Result<()> {
         // SAFETY: the function takes any numbers.

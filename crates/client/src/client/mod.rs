@@ -29,7 +29,7 @@ pub use membership::release::has_go_dqlite_member;
 pub use membership::role_changes::{adjust_once, give_lead_away, handover, is_adjusted, stand_by};
 pub use membership::roles::{Targets, may_change};
 pub use membership::room::room;
-pub use membership::sessions::{MemberSessions, Stop, own_followers, own_sessions};
+pub use membership::sessions::{MemberList, Stop, own_followers, own_sessions};
 pub use membership::status::{More, committed_index, is_in_doubt, own_databases};
 pub use replica::{Change, Changed};
 

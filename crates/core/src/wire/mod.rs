@@ -11,7 +11,7 @@
 //! | `request`, `params` | encoding requests, and checking those from the network |
 //! | `response`, `rows`, `files` | decoding answers |
 //! | `profile`, `setup` | the self-description that a node can append to its answer to LEADER |
-//! | `sessions` | the lists of a node's sessions and followers |
+//! | `sessions`, `statements` | the lists of a node's sessions, followers and statements |
 //! | `link` | checking raft's messages between nodes, and sending their pages as deltas |
 //! | `value`, `cursor` | SQL values, and the primitive fields that encode them |
 //!
@@ -37,6 +37,7 @@ mod request;
 mod response;
 mod rows;
 mod sessions;
+mod statements;
 mod setup;
 mod store;
 mod table;
@@ -57,6 +58,7 @@ pub use request::{When, encode_empty, encode_failure, encode_metrics, encode_mor
 pub use response::{Response, Role, Update, Writer};
 pub use rows::{End, Rows};
 pub use sessions::{Follower, Process, SESSION_ENDED, SessionInfo, State, host_mark};
+pub use statements::{StatementLine, Subject, Totals};
 pub use setup::{Setup, SharedSetting};
 pub use store::StoreReport;
 pub use table::Request;

@@ -4,6 +4,7 @@ use super::Header;
 use super::cursor::{Cursor, Malformed};
 use super::rows::Rows;
 use super::sessions::{self, Follower, SessionInfo};
+use super::statements::{self, StatementLine};
 use super::store::{self, StoreReport};
 use crate::pages::{Fingerprint, PAGE_SIZE, Page, Position, UNKNOWN, Version};
 use crate::receipts::{Outcome, Receipt};
@@ -33,6 +34,7 @@ mod kind {
     pub(super) const REPLICA: u8 = 223;
     pub(super) const STORE: u8 = 224;
     pub(super) const METRICS: u8 = 225;
+    pub(super) const STATEMENTS: u8 = 226;
 }
 
 pub(super) const EMPTY: u8 = kind::EMPTY;
@@ -213,6 +215,7 @@ pub enum Response<'a> {
     Outcome(Outcome<'a>),
     Version(Update<'a>),
     Sessions(Vec<SessionInfo>),
+    Statements(Vec<StatementLine>),
     Progress(Vec<Follower>),
     /// The undecoded response to a REPLICA request, with which members exchange pages and checksums. The page store decodes it.
     Replica(&'a [u8]),
@@ -289,6 +292,7 @@ impl<'a> Response<'a> {
             kind::STMT => stmt(header.schema, &mut from),
             kind::STATUS => status(&mut from),
             kind::SESSIONS => sessions::sessions(&mut from).map(Self::Sessions),
+            kind::STATEMENTS => statements::lines(&mut from).map(Self::Statements),
             kind::PROGRESS => sessions::followers(&mut from).map(Self::Progress),
             kind::REPLICA => Ok(Self::Replica(body)),
             kind::STORE => store::report(&mut from).map(Self::Store),
@@ -329,6 +333,7 @@ impl<'a> Response<'a> {
             Self::Outcome(_) => "OUTCOME",
             Self::Version(_) => "VERSION",
             Self::Sessions(_) => "SESSIONS",
+            Self::Statements(_) => "STATEMENTS",
             Self::Progress(_) => "PROGRESS",
             Self::Replica(_) => "REPLICA",
             Self::Store(_) => "STORE",

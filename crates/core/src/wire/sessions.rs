@@ -201,7 +201,7 @@ pub(super) fn followers(from: &mut Cursor<'_>) -> Result<Vec<Follower>, Malforme
 }
 
 /// Decodes a list in which each entry begins with an id, and an id of 0 ends the list. `entry` decodes the rest of one entry.
-fn until_zero<T>(
+pub(super) fn until_zero<T>(
     from: &mut Cursor<'_>,
     entry: impl Fn(u64, &mut Cursor<'_>) -> Result<T, Malformed>,
 ) -> Result<Vec<T>, Malformed> {
@@ -218,7 +218,7 @@ fn until_zero<T>(
 /// The maximum length of a decoded text, in bytes. Longer texts are truncated. This library's nodes stay below the limit.
 const LONGEST_TEXT: usize = 4096;
 
-fn text(from: &mut Cursor<'_>, what: &'static str) -> Result<String, Malformed> {
+pub(super) fn text(from: &mut Cursor<'_>, what: &'static str) -> Result<String, Malformed> {
     let bytes = from.text(what)?;
     Ok(String::from_utf8_lossy(&bytes[..bytes.len().min(LONGEST_TEXT)]).into_owned())
 }
