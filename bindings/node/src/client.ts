@@ -297,7 +297,7 @@ export class Client extends Executor {
 
   /** @internal */
   protected async send(how: number, request: Request, signal?: AbortSignal): Promise<Buffer> {
-    const session = await this.calls.acquire(signal);
+    const session = this.calls.take() ?? (await this.calls.acquire(signal));
     try {
       if (this.closed) throw closed();
       return await session.request(how | SHARED, request, signal);

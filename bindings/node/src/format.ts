@@ -119,6 +119,9 @@ export class Request {
   }
 }
 
+/** Recent column names by a hash of their bytes. A new string is slow to make, and slow as a key. */
+const names: string[] = Array(256).fill("");
+
 export class Answer {
   #at = 0;
 
@@ -134,8 +137,8 @@ export class Answer {
     const flags = bytes.readUInt32LE(start + 28);
     const columns: string[] = [];
     for (let left = bytes.readUInt32LE(start + 24); left > 0; left--) {
-      columns.push(this.#text());
-      this.#text(); // the declared type
+      columns.push(this.#name());
+      this.#skipString(); // the declared type
     }
     // Assigning to a new object would take a column "__proto__" for its prototype.
     const blank = columns.includes("__proto__") ? Object.fromEntries(columns.map((name) => [name, null])) : undefined;
@@ -179,6 +182,19 @@ export class Answer {
 
   #number(at: number): number {
     return this.bytes.readInt32LE(at + 4) * WORD + this.bytes.readUInt32LE(at);
+  }
+
+  #name(): string {
+    const { bytes } = this;
+    const start = this.#skipString();
+    let slot = 0;
+    for (let at = start; at < this.#at; at++) slot = (31 * slot + (bytes[at] as number)) % names.length;
+    const known = names[slot] as string;
+    let isSame = known.length === this.#at - start;
+    // Only in ASCII is a byte a character.
+    for (let at = 0; isSame && at < known.length; at++) isSame = known.charCodeAt(at) === bytes.readInt8(start + at);
+    if (!isSame) names[slot] = bytes.toString("utf8", start, this.#at);
+    return names[slot] as string;
   }
 
   #text(): string {

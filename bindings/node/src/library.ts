@@ -2,6 +2,7 @@
 
 import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
+import { isMainThread } from "node:worker_threads";
 import koffi from "koffi";
 import { DatabaseError } from "./errors.js";
 import type { Request } from "./format.js";
@@ -77,7 +78,7 @@ const pending = new Map<number, (completion: Completion) => void>();
 const [completions, count] = [Buffer.alloc(COMPLETIONS * COMPLETION_SIZE), Buffer.alloc(8)];
 let lastToken = 0;
 
-const poller = koffi.node.poll(output(C.queueFd, queue), { readable: true }, () => {
+function collect(): void {
   check(C.poll(queue, completions, COMPLETIONS, count));
   for (let at = 0; at < count.readUInt32LE() * COMPLETION_SIZE; at += COMPLETION_SIZE) {
     const [token, tail] = [completions.readUIntLE(at + TOKEN, 6), completions.readUIntLE(at + TAIL, 6)];
@@ -93,7 +94,20 @@ const poller = koffi.node.poll(output(C.queueFd, queue), { readable: true }, () 
   }
   // Only a call that is under way keeps the process alive.
   if (pending.size === 0) poller.unref();
-});
+}
+
+/** Serves worker threads, because koffi aborts the whole process if a descriptor wakes one that is being terminated. */
+function timer(): { ref(): void; unref(): void } {
+  let interval: NodeJS.Timeout | undefined;
+  return {
+    ref: () => {
+      interval = setInterval(collect, 1);
+    },
+    unref: () => clearInterval(interval),
+  };
+}
+
+const poller = isMainThread ? koffi.node.poll(output(C.queueFd, queue), { readable: true }, collect) : timer();
 poller.unref();
 
 const reactions = new WeakMap<AbortSignal, Set<() => void>>();
@@ -111,14 +125,17 @@ export function onAbort(signal: AbortSignal | undefined, react: () => void): (()
 }
 
 /** Submits at once, so requests on a session run in the order of their calls. */
-async function submit(send: (token: number) => number, signal?: AbortSignal): Promise<Completion> {
+function submit(send: (token: number) => number, signal?: AbortSignal): Promise<Completion> {
   signal?.throwIfAborted();
   const token = ++lastToken;
   check(send(token));
-  const forget = onAbort(signal, () => C.cancel(queue, token));
   if (pending.size === 0) poller.ref();
-  const done = await new Promise<Completion>((resolve) => pending.set(token, resolve));
-  forget?.();
+  const done = new Promise<Completion>((resolve) => pending.set(token, resolve));
+  return signal ? done.finally(onAbort(signal, () => C.cancel(queue, token))) : done;
+}
+
+/** Is called after an `await`, so that an error's stack shows the user's call. */
+function succeeded(done: Completion, signal?: AbortSignal): Completion {
   if (done.code === 0) return done;
   // Any other code says more than the signal does. Above all, an unknown outcome must not look like a call without effect.
   if (done.code === INTERRUPTED || done.code === TRANSACTION_LOST) signal?.throwIfAborted();
@@ -132,17 +149,14 @@ export class Session {
   private constructor(private readonly handle: bigint) {}
 
   static async open(uri: string, signal?: AbortSignal): Promise<Session> {
-    return new Session((await submit((token) => C.open(queue, token, uri), signal)).handle);
+    return new Session(succeeded(await submit((token) => C.open(queue, token, uri), signal), signal).handle);
   }
 
   async request(how: number, request?: Request, signal?: AbortSignal): Promise<Buffer> {
-    try {
-      const send = (token: number) => C.request(queue, token, this.handle, how, request?.bytes ?? null, request?.size ?? 0);
-      return (await submit(send, signal)).content as Buffer;
-    } catch (error) {
-      this.hasLostSettings ||= error instanceof DatabaseError && error.libraryCode === SETTINGS_LOST;
-      throw error;
-    }
+    const send = (token: number) => C.request(queue, token, this.handle, how, request?.bytes ?? null, request?.size ?? 0);
+    const done = await submit(send, signal);
+    this.hasLostSettings ||= done.code === SETTINGS_LOST;
+    return succeeded(done, signal).content as Buffer;
   }
 
   mayRepeat(attempts: number, elapsedMs: number): boolean {
@@ -151,7 +165,7 @@ export class Session {
 
   /** Runs after the session's earlier requests, and rolls back. */
   async close(): Promise<void> {
-    await submit((token) => C.close(queue, token, this.handle));
+    succeeded(await submit((token) => C.close(queue, token, this.handle)));
   }
 
   /** Interrupts the session's requests, and blocks. */

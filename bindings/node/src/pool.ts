@@ -5,11 +5,15 @@ import { onAbort, type Session } from "./library.js";
 
 export const closed = () => misuse("the client is closed; nothing has run");
 
+type Waiter = { resolve: () => void; reject: (reason: unknown) => void };
+
 export class Pool {
   readonly #all = new Set<Session>();
   readonly #idle: Session[] = [];
   /** The callers that wait for a turn, oldest first. */
-  readonly #waiting = new Set<{ resolve: () => void; reject: (reason: unknown) => void }>();
+  readonly #waiting = new Set<Waiter>();
+  /** Is at the oldest waiter. A new iterator would pass all deleted entries, so a long line would take quadratic time. */
+  #line = this.#waiting.values();
   /** The sessions that are being opened or closed. */
   readonly #changes = new Set<Promise<unknown>>();
   #freeTurns: number;
@@ -20,6 +24,13 @@ export class Pool {
     private readonly open: (signal?: AbortSignal) => Promise<Session>,
   ) {
     this.#freeTurns = size;
+  }
+
+  /** Returns a session if that needs no wait. */
+  take(): Session | undefined {
+    if (this.#isClosed || this.#freeTurns === 0 || this.#idle.length === 0) return undefined;
+    this.#freeTurns--;
+    return this.#idle.pop();
   }
 
   async acquire(signal?: AbortSignal): Promise<Session> {
@@ -80,17 +91,20 @@ export class Pool {
     let forget: (() => void) | undefined;
     await new Promise<void>((resolve, reject) => {
       const waiter = { resolve, reject };
+      // An iterator that does not advance keeps the set's old tables alive.
+      if (this.#waiting.size === 0) this.#line = this.#waiting.values();
       this.#waiting.add(waiter);
       forget = onAbort(signal, () => this.#waiting.delete(waiter) && reject(signal?.reason));
     }).finally(() => forget?.());
   }
 
   #passTurn(): void {
-    for (const next of this.#waiting) {
-      this.#waiting.delete(next);
-      next.resolve();
+    if (this.#waiting.size === 0) {
+      this.#freeTurns++;
       return;
     }
-    this.#freeTurns++;
+    const oldest = this.#line.next().value as Waiter;
+    this.#waiting.delete(oldest);
+    oldest.resolve();
   }
 }

@@ -57,6 +57,8 @@ test("wrong values and options are refused before anything runs", async () => {
 test("rows are plain, whatever their names, and values are copied at the call", async () => {
   const db = await fresh();
   assert.deepEqual((await db.execute("SELECT 1 AS __proto__")).rows, [JSON.parse('{"__proto__": 1}')]);
+  const names = Array.from({ length: 900 }, (_, at) => `${["a", "ä", "Ã¤"][at % 3]}${Math.floor(at / 3)}`);
+  assert.deepEqual((await db.execute(`SELECT ${names.map((it) => `0 AS "${it}"`)}`)).columns, names);
   const bytes = Buffer.from([1, 2, 3]);
   const result = db.execute("SELECT :a AS a, @b AS b, $c AS c", { a: bytes.subarray(1), b: true, c: new ArrayBuffer(1) });
   bytes.fill(0);
@@ -252,3 +254,19 @@ for (const ending of ["", "process.exit()"]) {
     assert.deepEqual(await stored(db), [2]);
   });
 }
+
+test("terminating a busy worker thread leaves the process running", async () => {
+  const uri = "file:terminated.db?dir=data&address=127.0.0.1:0";
+  const code = `import("${import.meta.resolve("dqlitepy")}").then(async ({ open }) => {
+    const db = await open("${uri}");
+    await db.execute("SELECT 1");
+    require("node:worker_threads").parentPort.postMessage("busy");
+    for (;;) await Promise.all(Array.from({ length: 16 }, () => db.execute("SELECT 1")));
+  })`;
+  for (let round = 0; round < 5; round++) {
+    const worker = new Worker(code, { eval: true });
+    await once(worker, "message");
+    await worker.terminate();
+  }
+  assert.deepEqual(await column(await open(uri), "SELECT 1"), [1]);
+});
