@@ -8,7 +8,7 @@ use super::rows::Receiver;
 use super::{Connection, Role};
 use crate::db::session::failure::{Failed, ended, not_run, refused, unexpected};
 use crate::db::session::transaction::Transaction;
-use crate::db::session::{Attempt, Changes, Keep, bulk};
+use crate::db::session::{Attempt, Changes, Keep};
 use crate::db::sql::value::check_count;
 use crate::db::sql::{Kind as Sql, Statement, parameters};
 use crate::error::Error;
@@ -69,7 +69,8 @@ impl Connection {
     /// A write that is not prepared yet travels as text the first time, because many programs never send a text again.
     fn runs_as_text(&mut self, statement: &Statement<'_>, params: Params<'_>) -> bool {
         self.keeps_receipts()
-            && bulk::fits(statement)
+            && matches!(statement.kind, Sql::Insert | Sql::Change)
+            && !statement.rows
             && !statement.has_uncounted_parameter()
             && parameters(statement.text).len() == params.len()
             && self.live.cache.is_new(statement.text)
