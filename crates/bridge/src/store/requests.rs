@@ -224,6 +224,22 @@ extern "C" fn glue_job_run(
     })
 }
 
+/// True: a job that may not wait fails even for the pages that the kernel has cached.
+#[unsafe(no_mangle)]
+extern "C" fn glue_store_has_hidden_cache(storage: &Storage) -> bool {
+    or_default(|| storage.file.as_ref().is_some_and(|file| file.kernel_cache.is_hidden()))
+}
+
+/// Like `glue_job_run`, and waits for the disk but not for a repair. Returns the size of the answer; 0: the job has failed.
+#[unsafe(no_mangle)]
+extern "C" fn glue_job_run_on_disk(job: &Answer, storage: &Storage, room: NonNull<u8>) -> usize {
+    or_default(|| {
+        // SAFETY: the glue passes as much room as `glue_job_room` has returned.
+        let room = unsafe { slice::from_raw_parts_mut(room.as_ptr(), job.most) };
+        job.write(&storage.store, room, Wait::Disk).unwrap_or(0)
+    })
+}
+
 #[unsafe(no_mangle)]
 extern "C" fn glue_job_free(job: Option<Box<Answer>>) {
     or_default(|| drop(job));
