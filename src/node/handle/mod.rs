@@ -523,7 +523,7 @@ impl Node {
         self.call(|running| running.wake.watch(wake))
     }
 
-    /// Returns a connector to the cluster that does not go through this node. Used when another process is running the node.
+    /// Returns a connector to the cluster that does not go through this node. Used when another process or handle runs the node.
     pub(crate) fn outside_connector(&self) -> Result<Connector> {
         let config = tls_settings::decide(&self.config.lock())?;
         let others = config.cluster.iter().filter(|other| **other != config.address);
@@ -531,6 +531,7 @@ impl Node {
         Ok(Connector::new(None, addresses)
             .secured(config.tls)
             .sharing(&config.address.to_string())
+            .preferring(shared_node::dialer_inside(config.address.to_string(), config.dir.clone()))
             .expecting(target::follow(&config.dir))
             .pinned(config.options.cluster_id))
     }

@@ -1,8 +1,8 @@
 //! Connects a handle with the setting `shared` to its node, in whichever process that runs (docs/using/workers.md).
 
 use std::fs::File;
-use std::path::Path;
-use std::sync::Arc;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -374,6 +374,26 @@ impl Local for SharedNode {
             .or_else(|| self.keeper.missing_members())
             .map(|error| format!("this host's node does not run: {error}"));
         failure.or_else(|| self.disk.within(limits::QUICK, move || holder::describe(&dir))?)
+    }
+}
+
+/// Returns a function that connects to the node of `dir` while any handle of this process runs it. Requests then run on their
+/// caller's thread, also those of the extension in a program that has called `open` first.
+pub(super) fn dialer_inside(address: String, dir: PathBuf) -> impl Fn() -> Option<Stream> + Send + Sync {
+    // The node of the last call, and a slot that closes at its end.
+    let watched = Mutex::new((Weak::<Instance>::new(), Arc::<WakeSlot>::default()));
+    move || {
+        let instance = Instance::running_at(&address)?;
+        let (known, end) = &mut *watched.lock();
+        if known.as_ptr() != Arc::as_ptr(&instance) {
+            Instance::running_on(&dir).filter(|it| Arc::ptr_eq(it, &instance))?;
+            let slot = Arc::default();
+            instance.register(&slot).ok()?;
+            (*known, *end) = (Arc::downgrade(&instance), slot);
+        }
+        let stream = instance.dial_stream().ok()?;
+        end.watch(Box::new(Disconnect(stream.waker()))).ok()?;
+        Some(stream)
     }
 }
 

@@ -27,7 +27,7 @@ use crate::error::{Error, Kind, Result};
 use crate::fork;
 use crate::limits;
 use crate::metrics::{Count, Metrics};
-use crate::net::Address;
+use crate::net::{Address, Stream};
 use crate::sys;
 use crate::tls::Tls;
 use crate::wire::Role;
@@ -103,6 +103,7 @@ impl Connector {
                 metrics,
                 tls: None,
                 shared: None,
+                inside: None,
                 call: Arc::default(),
             },
             choice: Arc::new(ClusterChoice::new(&contacts.listed, None, Expected::Fixed(None))),
@@ -138,6 +139,12 @@ impl Connector {
     /// Names the node that this process shares through its directory, and therefore reaches through the socket for workers.
     pub fn sharing(mut self, address: &str) -> Self {
         self.dialer.shared = Some(address.into());
+        self
+    }
+
+    /// Lets `dial` connect to the shared node first. It returns None unless this process runs that node.
+    pub fn preferring(mut self, dial: impl Fn() -> Option<Stream> + Send + Sync + 'static) -> Self {
+        self.dialer.inside = Some(Arc::new(dial));
         self
     }
 

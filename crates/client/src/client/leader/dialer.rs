@@ -59,6 +59,8 @@ pub struct Dialer {
     pub(super) tls: Option<Arc<Tls>>,
     /// The address of the node that this process shares through its directory.
     pub(super) shared: Option<Arc<str>>,
+    /// Connects to that node if another handle of this process runs it.
+    pub(super) inside: Option<Arc<dyn Fn() -> Option<Stream> + Send + Sync>>,
     /// The default interrupt handle for blocking operations on the opened connections.
     pub(super) call: Arc<WakeSlot>,
 }
@@ -106,7 +108,11 @@ impl Dialer {
     }
 
     fn dial_directly(&self, address: &str, deadline: Instant) -> Result<Conn> {
-        let connect = match self.shared.as_deref() == Some(address) {
+        let is_shared = self.shared.as_deref() == Some(address);
+        if is_shared && let Some(stream) = self.inside.as_ref().and_then(|dial| dial()) {
+            return Ok(Conn::counted(stream, Arc::clone(&self.metrics)));
+        }
+        let connect = match is_shared {
             true => Stream::connect_as_worker,
             false => Stream::connect,
         };
