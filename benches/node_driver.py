@@ -29,7 +29,7 @@ WARM_ROUNDS = 8
 def optimized_addon() -> Path:
     """The tests' build of better-sqlite3 is not optimized. This one uses the system's SQLite."""
     package = nodejs.BETTER_SQLITE3
-    addon = package / "build/optimized.node"
+    addon: Path = package / "build/optimized.node"
     if not addon.exists():
         headers = subprocess.check_output(["node", "-p", "path.resolve(process.execPath, '../../include/node')"], text=True)
         options = ["-O3", "-w", "-fPIC", "-std=c++20", "-shared", "-DNDEBUG", "-DNODE_GYP_MODULE_NAME=better_sqlite3"]

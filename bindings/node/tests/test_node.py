@@ -136,6 +136,8 @@ def test_an_unknown_outcome_is_not_repeated(app, tmp_path):
     with ExitStack() as stack:
         leader, other = start_pair(stack, app, tmp_path, "&timeout_ms=10000")
         assert tell(leader, "await db.execute('CREATE TABLE t (a)')") == "done"
-        write = f"async (tx) => {{ runs++; await tx.execute('INSERT INTO t VALUES (1)'); process.kill({other.pid}, 'SIGSTOP') }}"
+        is_stopped = f"(await import('fs')).readFileSync('/proc/{other.pid}/stat', 'utf8').includes(') T ')"
+        freeze = f"process.kill({other.pid}, 'SIGSTOP'); for (let left = 1e6; left > 0 && !{is_stopped}; left--);"
+        write = f"async (tx) => {{ runs++; await tx.execute('INSERT INTO t VALUES (1)'); {freeze} }}"
         code = f"let runs = 0; await db.runTransaction({write}).catch((error) => console.log(error.code, runs))"
         assert tell(leader, code) == "DQLITEPY_UNKNOWN 1"
