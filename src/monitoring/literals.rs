@@ -118,13 +118,15 @@ fn has_false_term(sql: &[u8]) -> bool {
 #[derive(Default)]
 struct Definition {
     depth: usize,
+    /// An index may have expressions in its list of columns.
+    is_index: bool,
     /// The depth at which a clause with values has begun. In a list of columns, the next comma ends the clause.
     values: Option<usize>,
 }
 
 impl Definition {
     fn has_only_names(&self) -> bool {
-        self.values.is_none() && self.depth <= 1
+        self.values.is_none() && !(self.is_index && self.depth > 1)
     }
 
     fn pass(&mut self, class: Class, text: &[u8]) {
@@ -134,6 +136,7 @@ impl Definition {
             _ if text == b"," && self.depth == 1 && self.values == Some(1) => self.values = None,
             // An operator belongs to an expression of an index.
             Class::Other if text != b"," => self.values = self.values.or(Some(self.depth.min(1))),
+            Class::Word if is_one_of(text, &["INDEX"]) => self.is_index = true,
             Class::Word if is_one_of(text, &VALUE_CLAUSES) => self.values = self.values.or(Some(self.depth.min(1))),
             _ => {}
         }

@@ -21,6 +21,8 @@ def test_a_leader_of_go_dqlite(place):
         assert warning.startswith(f"Warning: the sessions of {leader} are missing: it runs ")
         assert "go-dqlite" in warning
         assert warning.endswith("which cannot list or end sessions")
+        summed = run("statements", leader)
+        assert summed.returncode == 0 and f"Warning: the statements of {leader} are missing: it runs " in summed.stderr
         ended = run("end", leader, 1234, "--yes")
         assert ended.returncode == 1
         assert f"the sessions of {leader} are unknown: it runs " in ended.stderr

@@ -162,7 +162,11 @@ def test_under_tls_only_a_member_may_list_and_end(tmp_path: Path) -> None:
             holder = sessions(server.dir)[0]["id"]
             for kind in "admin", "reader":
                 own = ("--cert", certs / kind / "cluster.crt", "--key", certs / kind / "cluster.key")
-                for command in ("sessions", server.address), ("end", server.address, holder, "--yes"):
+                for command in (
+                    ("sessions", server.address),
+                    ("statements", server.address),
+                    ("end", server.address, holder, "--yes"),
+                ):
                     refused = run(*command, *own)
                     assert (refused.returncode, refused.stdout) == (1, "")
                     assert "needs a member's certificate" in refused.stderr

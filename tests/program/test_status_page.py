@@ -1,6 +1,8 @@
-"""The status page of `serve --http`: its data, and what a browser shows of it."""
+"""The status page of `serve --http` and `status --http`: its data, and what a browser shows of it."""
 
 import json
+import re
+import subprocess
 import threading
 import urllib.error
 import urllib.request
@@ -9,7 +11,8 @@ from contextlib import closing, contextmanager
 import libdqlitepy
 import pytest
 from browser import Browser
-from support import wait_until
+from open_hosts import Hosts
+from support import PROGRAM, wait_until
 from support.harness import Cluster
 from support.program import Server, run, servers
 
@@ -19,6 +22,8 @@ HTTP = ("--http", "127.0.0.1:0")
 
 
 def page_of(server):
+    if isinstance(server, str):
+        return server
     return server.log().split("HTTP: ")[1].split("/metrics")[0].split()[-1]
 
 
@@ -62,6 +67,16 @@ def writing(cluster, name):
         writer.join()
 
 
+@contextmanager
+def observing(where):
+    """Yields the address of the page of `status --http`."""
+    with subprocess.Popen([PROGRAM, "status", where, "--http", "0"], stderr=subprocess.PIPE, text=True) as process:
+        try:
+            yield next(line for line in process.stderr if line.startswith("The status page is")).split()[-1].rstrip("/")
+        finally:
+            process.terminate()
+
+
 def test_the_status_has_rates_and_a_blocking_transaction_but_no_sql_or_data(tmp_path):
     with servers(tmp_path, 2, *HTTP) as cluster, closing(libdqlitepy.connect(addresses=cluster.list, database="app.db")) as db:
         fill(cluster, "app.db", "other.db")
@@ -70,7 +85,8 @@ def test_the_status_has_rates_and_a_blocking_transaction_but_no_sql_or_data(tmp_
         db.execute("BEGIN IMMEDIATE")
         db.execute(f"INSERT INTO private_table VALUES ('{SECRET}')")
         with writing(cluster, "other.db"):
-            wait_for_status(leader, lambda it: any(p["commits"] and p["entries"] and p["commit_p99"] for p in it["history"]))
+            for member in (leader, follower):
+                wait_for_status(member, lambda it: any(p["commits"] and p["entries"] and p["commit_p99"] for p in it["history"]))
         for member in (leader, follower):
             warning = wait_for_warning(member, "has held a write lock on app.db")
             assert f"`dqlitepy end {leader.address} {warning['text'].split()[1]}`" in warning["remedy"]
@@ -82,6 +98,49 @@ def test_the_status_has_rates_and_a_blocking_transaction_but_no_sql_or_data(tmp_
             fetch(cluster[1], "/", "POST")
         db.rollback()
         wait_for_status(cluster[1], lambda it: "write lock" not in str(it["warnings"]))
+
+
+def test_status_serves_the_page_only_if_the_command_line_says_so(tmp_path, monkeypatch):
+    with servers(tmp_path, 1) as cluster:
+        fill(cluster, "app.db")
+        monkeypatch.setenv("DQLITEPY_HTTP", "127.0.0.1:0")
+        assert "leader" in run("status", cluster.list).stdout
+        assert run("status", cluster.list, "--http", "0", "--check").returncode == 2
+        with observing(cluster.list) as page:
+            assert page.startswith("http://127.0.0.1:")
+            status = wait_for_status(page, lambda it: it["cluster"] and it["history"])
+            assert (status["node"], status["databases"]["count"], len(status["cluster"]["members"])) == (None, 1, 1)
+            with pytest.raises(urllib.error.HTTPError, match="404"):
+                fetch(page, "/readyz")
+            assert "the port is in use" in run("status", cluster.list, "--http", page.rpartition(":")[2]).stderr
+
+
+@pytest.mark.needs("chromium")
+def test_a_browser_shows_a_cluster_of_open_from_outside(tmp_path):
+    with Hosts(tmp_path, 3) as cluster, closing(Browser(tmp_path)) as browser:
+        cluster.launch()
+        cluster.settle()
+        fill(cluster, "app.db", MARKUP[0])
+        named = cluster.followers()[0]
+        with observing(named.address) as page:
+            browser.call("Page.navigate", url=page)
+            browser.wait_for("#summary .tile", "3 of 3")
+            browser.wait_for("#summary .tile", "Write lock", "free")
+            browser.wait_for("#backup", "cannot see a separate dqlitepy backup --follow")
+            with closing(cluster.connect(MARKUP[0])) as db, writing(cluster, "app.db"):
+                db.execute("BEGIN IMMEDIATE")
+                sessions = json.loads(run("sessions", "--json", cluster.list).stdout)["sessions"]
+                (holder,) = (it["id"] for it in sessions if it["database"] == MARKUP[0])
+                browser.wait_for("#summary .tile", f"session {holder}", MARKUP[0])
+                wait_until(lambda: re.search(r"commits [1-9]", browser.texts("#rates")[0]), 60, lambda: browser.texts("#rates"))
+            assert not [word for word in ("this node", "private", "undefined", "null") if word in browser.texts("body")[0]]
+            assert browser.evaluate("document.querySelectorAll('body img').length") == 0
+            assert not browser.reported("Log.entryAdded")
+            named.kill()
+            browser.wait_for("#summary .tile", "2 of 3")
+            browser.wait_for("#rates .note", f"Without {named.address}")
+        browser.wait_for("#offline", "dqlitepy status --http does not answer")
+        assert not browser.reported("Runtime.exceptionThrown")
 
 
 def test_the_status_has_gaps_and_damage_of_the_backup(tmp_path):

@@ -5,8 +5,8 @@
 //! | commands | place |
 //! | --- | --- |
 //! | SQL and dot commands | program/repl |
-//! | `status`, `sessions`, `end`, `add`, `remove`, `assign`, `transfer`, `activate` | program/cluster |
-//! | `serve` | program/serve |
+//! | `status`, `sessions`, `statements`, `end`, `add`, `remove`, `assign`, `transfer`, `activate` | program/cluster |
+//! | `serve`, `status --http` | program/serve |
 //! | `token`, and `--sql` of `serve` | program/hrana |
 //! | `run`, `folder` | program/run/supervisor |
 //! | `diff`, `undo`, `changes` | program/changes |
@@ -68,6 +68,9 @@ fn dispatch(invocation: invocation::Invocation) -> Result<i32> {
     match options.command {
         None => run_sql(options.sql),
         Some(Command::Status(options)) => {
+            if let Some(place) = &options.http {
+                return dqlitepy_serve::serve_status(&options.cluster, place);
+            }
             // The service's user cannot read this file, so no member reports its faults.
             let path = config.path.with_extension("env");
             let read = invocation
@@ -80,6 +83,7 @@ fn dispatch(invocation: invocation::Invocation) -> Result<i32> {
             cluster::status(options, &local)
         }
         Some(Command::Sessions(options)) => cluster::sessions::list(&options),
+        Some(Command::Statements(options)) => cluster::statements::list(&options),
         Some(Command::End(options)) => cluster::sessions::end(&options),
         Some(Command::Add {
             cluster,

@@ -1,4 +1,4 @@
-//! The commands that show and change the members of a cluster, and its sessions.
+//! The commands that show and change the members of a cluster, and its sessions and statements.
 
 #![forbid(unsafe_code)]
 
@@ -11,6 +11,7 @@ pub mod leases;
 mod note;
 mod refusal;
 pub mod sessions;
+pub mod statements;
 mod status;
 mod survey;
 mod survival;

@@ -39,7 +39,7 @@ pub struct EndSession {
     confirm: Confirm,
 }
 
-fn connection_to(cluster: &Cluster) -> Result<Connection> {
+pub(super) fn connection_to(cluster: &Cluster) -> Result<Connection> {
     connect::connection(&cluster.addresses, &cluster.connect, Connection::LEADER_SECONDS)
 }
 
@@ -168,7 +168,7 @@ fn seconds(time: Duration) -> String {
 }
 
 /// A client chooses these texts, and must not be able to add lines to the table.
-fn one_line(text: &str) -> String {
+pub(super) fn one_line(text: &str) -> String {
     let words = text.split(|c: char| c.is_whitespace() || c.is_control());
     words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ")
 }

@@ -33,6 +33,9 @@ pub struct Status {
     /// With --check, also plan a restore from this store, show its warnings, and fail unless it would bring the newest data. A continuous backup gets 30 s, or --timeout, to catch up
     #[arg(long, value_name = "STORE", requires = "check", conflicts_with = "watch")]
     pub backup: Option<String>,
+    /// Serve the status page until this command is ended: a port, which listens on loopback only, or an address
+    #[arg(long, value_name = "ADDRESS", conflicts_with_all = ["watch", "check", "json"])]
+    pub http: Option<String>,
 }
 
 #[derive(Serialize)]

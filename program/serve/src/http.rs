@@ -45,7 +45,8 @@ const UNAVAILABLE: StatusCode = StatusCode::SERVICE_UNAVAILABLE;
 type Page = (StatusCode, &'static str, String);
 
 struct Server {
-    service: Arc<Service>,
+    /// None for `status --http`, which has only the status page.
+    service: Option<Arc<Service>>,
     /// None at an address that has only /active.
     status: Option<Arc<StatusPage>>,
     /// Connections to any other address than 127.0.0.1 get only /active.
@@ -58,7 +59,7 @@ struct Server {
 /// Serves the pages in the background, and returns the bound address. Without `status` it serves only /active.
 pub(super) fn open(
     place: &str,
-    service: Arc<Service>,
+    service: Option<Arc<Service>>,
     status: Option<Arc<StatusPage>>,
     is_local: bool,
 ) -> Result<SocketAddr> {
@@ -152,7 +153,7 @@ impl Server {
                 "this address has only /active\n".to_owned(),
             ),
             // A busy process is alive.
-            "/livez" if is_busy => (OK, TEXT, "ok\n".to_owned()),
+            "/livez" if is_busy && self.service.is_some() => (OK, TEXT, "ok\n".to_owned()),
             _ if is_busy => (UNAVAILABLE, TEXT, "too many requests\n".to_owned()),
             _ => {
                 self.answering.fetch_add(1, Ordering::SeqCst);
@@ -176,27 +177,30 @@ impl Server {
     }
 
     fn page(&self, path: &str) -> Page {
+        if let Some((kind, content)) = self.status.as_ref().and_then(|status| status.file(path)) {
+            return (OK, kind, content);
+        }
+        let Some(service) = &self.service else {
+            return (StatusCode::NOT_FOUND, TEXT, "there are / and /status.json\n".to_owned());
+        };
         let verdict = |passed: Result<String>| match passed {
             Ok(text) => (OK, TEXT, text),
             Err(failure) => (UNAVAILABLE, TEXT, format!("{failure}\n")),
         };
         let leads = |leader: String| format!("ok, {leader} leads\n");
         match path {
-            "/metrics" => match self.service.metrics() {
+            "/metrics" => match service.metrics() {
                 Ok(text) => (OK, "text/plain; version=0.0.4; charset=utf-8", text + &log_metrics()),
                 Err(failure) => (StatusCode::INTERNAL_SERVER_ERROR, TEXT, format!("{failure}\n")),
             },
-            "/livez" => verdict(self.service.live().map(|()| "ok\n".to_owned())),
-            "/active" => verdict(self.service.active().map(|()| "ok\n".to_owned())),
-            "/healthz" => verdict(self.service.member().map(leads)),
-            "/readyz" => verdict(self.service.ready().map(leads)),
-            _ => match self.status.as_ref().and_then(|status| status.file(path)) {
-                Some((kind, content)) => (OK, kind, content),
-                None => {
-                    let pages = "there are /, /status.json, /metrics, /livez, /healthz, /readyz and /active\n";
-                    (StatusCode::NOT_FOUND, TEXT, pages.to_owned())
-                }
-            },
+            "/livez" => verdict(service.live().map(|()| "ok\n".to_owned())),
+            "/active" => verdict(service.active().map(|()| "ok\n".to_owned())),
+            "/healthz" => verdict(service.member().map(leads)),
+            "/readyz" => verdict(service.ready().map(leads)),
+            _ => {
+                let pages = "there are /, /status.json, /metrics, /livez, /healthz, /readyz and /active\n";
+                (StatusCode::NOT_FOUND, TEXT, pages.to_owned())
+            }
         }
     }
 }

@@ -9,6 +9,7 @@ mod http;
 mod http_places;
 mod manager;
 mod note;
+mod observer;
 mod options;
 mod secret;
 mod server;
@@ -24,6 +25,7 @@ use dqlitepy_base::terminal::report_error;
 
 pub use events::forward_log;
 pub use http_places::HttpPlaces;
+pub use observer::serve_status;
 pub use options::{Serve, ServerOptions, StorageMode, listening_address};
 pub use server::Server;
 pub use service::{Service, lock};

@@ -83,7 +83,7 @@ pub struct ServerOptions {
     /// End sessions whose transaction is idle for this time; the same for each member [default: never]
     #[arg(long, value_name = "MS", env = "DQLITEPY_IDLE_TRANSACTION_TIMEOUT_MS")]
     pub idle_transaction_timeout_ms: Option<u32>,
-    /// Log statements that take at least this time, without their values [default: none]
+    /// Log statements and write locks that take at least this time, without their values [default: none]
     #[arg(long, value_name = "MS", env = "DQLITEPY_SLOW_STATEMENT_MS")]
     pub slow_statement_ms: Option<u32>,
     /// Serve a status page, /metrics, /livez, /healthz, /readyz and /active by HTTP: a port, which listens on loopback only, or an address

@@ -14,7 +14,7 @@ use dqlitepy_connect::{TlsSecrets, tls_files};
 use super::http_places::HttpPlaces;
 use super::options::ServerOptions;
 use super::service::{Hold, Service, failure_of, is_in};
-use super::status::StatusPage;
+use super::status::{StatusPage, Vantage};
 use super::{http, manager, note, secret};
 use crate::backup::NodeBackup;
 
@@ -90,16 +90,21 @@ impl<'a> Server<'a> {
         listen(self)?;
         // Before the start, which may wait for other members for a long time: the probes say so meanwhile.
         if let Some(place) = &self.options.http {
-            let status = StatusPage::start(
-                Arc::clone(&self.service),
-                self.directory,
-                &self.address,
-                self.backup.overview(),
-            );
+            let vantage = Vantage::Member {
+                service: Arc::clone(&self.service),
+                directory: self.directory.to_owned(),
+                address: self.address.clone(),
+            };
+            let status = StatusPage::start(vantage, self.backup.overview());
             let status = status.map_err(|error| Failure::new(format!("starting a thread: {error}")))?;
             let node = (&*self.address, self.options.bind.as_deref().unwrap_or(&self.address));
             let places = HttpPlaces::new(place, self.has_balancer.then_some(node));
-            let mut at = http::open(&places.pages, Arc::clone(&self.service), Some(status), places.is_local)?;
+            let mut at = http::open(
+                &places.pages,
+                Some(Arc::clone(&self.service)),
+                Some(status),
+                places.is_local,
+            )?;
             if places.is_local && at.ip().is_unspecified() {
                 log::info!(
                     "a load balancer can ask /active at the port {} of every interface",
@@ -151,7 +156,7 @@ impl<'a> Server<'a> {
 
     /// Serves /active at the node's address too. The other pages stay on loopback, because they have no authentication.
     fn open_for_balancer(&self, host: &str, port: u16) {
-        match http::open(&format!("{host}:{port}"), Arc::clone(&self.service), None, false) {
+        match http::open(&format!("{host}:{port}"), Some(Arc::clone(&self.service)), None, false) {
             Ok(at) => log::info!("a load balancer can ask http://{at}/active"),
             Err(failure) => log::warn!("other hosts reach /active only with --http 0.0.0.0:{port} ({failure})"),
         }

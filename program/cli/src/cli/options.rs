@@ -4,6 +4,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use dqlitepy::Role;
 use dqlitepy_cluster::Status;
 use dqlitepy_cluster::sessions::{EndSession, ListSessions};
+use dqlitepy_cluster::statements::ListStatements;
 use dqlitepy_connect::{Cluster, Confirm, Connect};
 use dqlitepy_serve::Serve;
 use dqlitepy_supervisor::{FolderCommand, Launch, Run};
@@ -65,6 +66,8 @@ pub(crate) enum Command {
     Status(Status),
     /// List the clients of all members: their statements, transactions and write locks
     Sessions(ListSessions),
+    /// Sum up the statements of all members: calls, times, rows, and the time waiting for and holding the write lock
+    Statements(ListStatements),
     /// End a client's session and roll back its transaction, or cancel its statement
     End(EndSession),
     /// Add a node to a cluster

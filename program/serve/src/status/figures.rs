@@ -31,7 +31,11 @@ pub(super) struct Histogram(Vec<(f64, f64)>);
 impl Figures {
     pub(crate) fn of(node: &Node) -> Self {
         let text = node.metrics(MetricsFormat::Json).unwrap_or_default();
-        Self(serde_json::from_str(&text).unwrap_or_default())
+        Self::parse(&text).unwrap_or_default()
+    }
+
+    pub(super) fn parse(json: &str) -> Option<Self> {
+        serde_json::from_str(json).ok().map(Self)
     }
 
     pub(super) fn samples(&self, name: &str) -> &[Sample] {
@@ -67,6 +71,16 @@ impl Histogram {
     pub(super) fn since(mut self, earlier: &Self) -> Self {
         for (bucket, before) in self.0.iter_mut().zip(&earlier.0) {
             bucket.1 = (bucket.1 - before.1).max(0.0);
+        }
+        self
+    }
+
+    pub(super) fn plus(mut self, other: Self) -> Self {
+        if self.0.is_empty() {
+            return other;
+        }
+        for (bucket, more) in self.0.iter_mut().zip(other.0) {
+            bucket.1 += more.1;
         }
         self
     }

@@ -3,18 +3,17 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
-use dqlitepy::{Node, Session};
+use dqlitepy::Session;
 use dqlitepy_cluster::leases::Leases;
-use dqlitepy_cluster::{Survey, Verdict, leader_of, member_fault};
-use dqlitepy_connect::{self as connect, Connect, Paths};
+use dqlitepy_cluster::{BackupState, Survey, Verdict, leader_of, member_fault};
+use dqlitepy_connect::{self as connect, Paths};
 use dqlitepy_folder::CATALOG;
 use dqlitepy_folder::fence::LEASES;
 use serde::Serialize;
 
 use super::figures::Figures;
+use super::vantage::{PATIENCE_MS, Vantage};
 
-/// How long the members get to name a leader.
-const LEADER_MS: u32 = 2000;
 /// Counting the files reads a row for each, so the result is kept this long.
 const FILES_MS: u64 = 10_000;
 /// After a longer pause between two surveys, a member may have been back in between.
@@ -33,9 +32,11 @@ pub(super) struct Cluster {
     files: Option<Files>,
     #[serde(skip)]
     asked_at: u64,
-    #[serde(rename = "oldest_write_lock_seconds")]
+    /// False without a leader, and without a member's certificate.
+    knows_sessions: bool,
+    /// The state of the newest backup among the members with `--backup`.
+    backup: Option<BackupState>,
     pub(super) oldest_write_lock: Option<Oldest>,
-    #[serde(rename = "oldest_transaction_seconds")]
     pub(super) oldest_transaction: Option<Oldest>,
     #[serde(skip)]
     pub(super) paths: Paths,
@@ -56,35 +57,29 @@ struct Files {
 
 /// The session with the oldest lock or transaction. Its SQL stays off the page.
 #[derive(Clone, Serialize)]
-#[serde(transparent)]
 pub(super) struct Oldest {
     pub(super) seconds: f64,
-    #[serde(skip)]
     pub(super) session: u64,
-    #[serde(skip)]
     pub(super) database: String,
 }
 
 /// Asks all members for their state, as `dqlitepy status` does. Returns None while the directory names no member.
-pub(super) fn ask(node: &Node, directory: &str, last: Option<&Cluster>) -> Option<Cluster> {
-    // Selects the directory's certificate, which the members may have begun to demand since the last time.
-    let addresses = match last.is_some_and(|last| last.verdict.healthy) {
-        true => dqlitepy::directory_cluster(directory).ok()?,
-        false => connect::prepare(directory, &Connect::default()).ok()?,
-    };
-    let client = connect::client(&addresses, LEADER_MS).ok()?;
+pub(super) fn ask(vantage: &Vantage, last: Option<&Cluster>) -> Option<Cluster> {
+    let addresses = vantage.addresses(last.is_some_and(|last| last.verdict.healthy))?;
+    let client = connect::client(&addresses, PATIENCE_MS).ok()?;
+    let open = |database: &str| vantage.open(&addresses, database);
     let mut survey = Survey::take(&client, &addresses).ok()?;
     let (mut paths, mut catalog_version) = last
         .map(|last| (last.paths.clone(), last.catalog_version))
         .unwrap_or_default();
     if let Some(catalog) = survey.catalog().filter(|catalog| catalog.version != catalog_version)
-        && let Some(read) = read_paths(node)
+        && let Ok(read) = open(CATALOG).and_then(|catalog| Paths::read(&catalog))
     {
         (paths, catalog_version) = (read, catalog.version);
     }
     survey.add_paths(&paths);
-    survey.add_program(|_| Leases::new(node.open(LEASES)?, connect::milliseconds(LEADER_MS)));
-    survey.add_files(|_| Ok(node.open(dqlitepy_files::DATABASE)?));
+    survey.add_program(|_| Leases::new(open(LEASES)?, connect::milliseconds(PATIENCE_MS)));
+    survey.add_files(|_| open(dqlitepy_files::DATABASE));
     let verdict = Verdict::of(&survey);
     survey.members.sort_by(|one, other| one.address.cmp(&other.address));
     // The roles do not change without a leader.
@@ -106,9 +101,19 @@ pub(super) fn ask(node: &Node, directory: &str, last: Option<&Cluster>) -> Optio
         .iter()
         .filter_map(|it| Some((it.address.clone(), member_fault(it, members)?.name())));
     let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+    let backups = members
+        .iter()
+        .filter_map(|it| it.answer.as_ref()?.note.as_ref()?.backup.clone());
     Some(Cluster {
-        unreachable_since: unreachable_since(node, &survey, last, now),
-        files: count_files(node, &survey, last.and_then(|it| it.files), now),
+        backup: backups.min_by_key(|it| (!it.has_succeeded, it.age_seconds)),
+        knows_sessions: listed.is_some(),
+        unreachable_since: unreachable_since(vantage, &survey, last, now),
+        files: count_files(
+            || open(dqlitepy_files::DATABASE).ok(),
+            &survey,
+            last.and_then(|it| it.files),
+            now,
+        ),
         asked_at: now,
         member_faults: faults.collect(),
         oldest_write_lock: oldest(|session| session.write_lock),
@@ -121,10 +126,10 @@ pub(super) fn ask(node: &Node, directory: &str, last: Option<&Cluster>) -> Optio
 }
 
 /// A leader knows how long a member has been silent. Other nodes know only when their page first missed it.
-fn unreachable_since(node: &Node, survey: &Survey, last: Option<&Cluster>, now: u64) -> BTreeMap<String, u64> {
+fn unreachable_since(vantage: &Vantage, survey: &Survey, last: Option<&Cluster>, now: u64) -> BTreeMap<String, u64> {
     let last = last.filter(|last| now.abs_diff(last.asked_at) < WATCHED_MS);
     let silence = |address| {
-        let figures = Figures::of(node);
+        let figures = Figures::of(&*vantage.node()?);
         let mut samples = figures.samples("member_silence_seconds").iter();
         Some(
             (samples
@@ -141,24 +146,21 @@ fn unreachable_since(node: &Node, survey: &Survey, last: Option<&Cluster>, now: 
     missing.collect()
 }
 
-fn count_files(node: &Node, survey: &Survey, last: Option<Files>, now: u64) -> Option<Files> {
+fn count_files(
+    open: impl FnOnce() -> Option<dqlitepy::Connection>,
+    survey: &Survey,
+    last: Option<Files>,
+    now: u64,
+) -> Option<Files> {
     let mut databases = leader_of(&survey.members)?.databases()?.iter();
     let version = databases.find(|it| it.name == dqlitepy_files::DATABASE)?.version;
     last.filter(|last| last.read.0 == version || now.abs_diff(last.read.1) < FILES_MS)
         .or_else(|| {
-            let session = node.open(dqlitepy_files::DATABASE).ok()?;
-            session.set_timeout(connect::milliseconds(LEADER_MS)).ok()?;
-            let (count, bytes) = dqlitepy_files::totals(&session).ok()?;
+            let (count, bytes) = dqlitepy_files::totals(&open()?).ok()?;
             Some(Files {
                 count,
                 bytes,
                 read: (version, now),
             })
         })
-}
-
-fn read_paths(node: &Node) -> Option<Paths> {
-    let session = node.open(CATALOG).ok()?;
-    session.set_timeout(connect::milliseconds(LEADER_MS)).ok()?;
-    Paths::read(&session).ok()
 }

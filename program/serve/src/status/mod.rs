@@ -1,4 +1,4 @@
-//! The status page of `serve --http`: static files, and status.json, which they fetch.
+//! The status page of `serve --http` and `status --http`: static files, and status.json, which they fetch.
 //!
 //! The port has no authentication. So the page changes nothing, and shows no SQL, no rows and no error of the backup's store.
 
@@ -7,6 +7,8 @@ mod content;
 mod figures;
 mod history;
 mod members;
+mod rates;
+mod vantage;
 mod warnings;
 
 use std::io;
@@ -14,28 +16,34 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
+use dqlitepy::NodeState;
 use dqlitepy_backup::continuous::overview::Overview;
 use dqlitepy_cluster::leases::Program;
 use serde::Serialize;
 
-use super::service::{Service, lock};
+use super::service::lock;
 use cache::Cache;
 use content::{Backup, Databases, Listing, ThisNode};
 pub(crate) use figures::Figures;
-use history::{History, Point};
+use history::History;
 use members::Cluster;
+use rates::{Point, Rates};
+pub(crate) use vantage::Vantage;
 use warnings::Warning;
 
-/// How often the node's metrics are read for the plots, and how often at most while the page is open.
+/// How often the own node's metrics are read, and how often at most any metrics are read while the page is open.
 const SAMPLE: Duration = Duration::from_secs(5);
 const SAMPLE_WATCHED: Duration = Duration::from_millis(1500);
+/// While nobody watches, the other members are asked only after this many readings of the own node.
+const SAMPLES_PER_ROUND: u64 = 6;
 
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// The content of status.json.
 #[derive(Serialize)]
 struct Status<'a> {
-    node: ThisNode<'a>,
+    /// None for `status --http`.
+    node: Option<ThisNode<'a>>,
     warnings: Vec<Warning>,
     databases: Databases,
     cluster: Option<Cluster>,
@@ -43,11 +51,13 @@ struct Status<'a> {
     program: Option<Program>,
     backup: Option<Backup>,
     history: Vec<Point>,
+    /// The members that the newest point of `history` leaves out.
+    uncounted: Vec<String>,
 }
 
 pub(super) struct StatusPage {
-    service: Arc<Service>,
-    address: String,
+    vantage: Arc<Vantage>,
+    rates: Arc<Cache<Rates>>,
     history: Mutex<History>,
     /// Held while the metrics are read, so that one thread does that at a time.
     sampling: Mutex<()>,
@@ -57,14 +67,10 @@ pub(super) struct StatusPage {
 }
 
 impl StatusPage {
-    /// Begins to record the node's history, until the node is dropped.
-    pub(super) fn start(
-        service: Arc<Service>,
-        directory: &str,
-        address: &str,
-        backup: Option<Overview>,
-    ) -> io::Result<Arc<Self>> {
-        let (dir, asker) = (directory.to_owned(), Arc::clone(&service));
+    /// Begins to record the history. A member's page does that until its node is dropped.
+    pub(super) fn start(vantage: Vantage, backup: Option<Overview>) -> io::Result<Arc<Self>> {
+        let vantage = Arc::new(vantage);
+        let (asker, counter) = (Arc::clone(&vantage), Arc::clone(&vantage));
         let with_listing = |backup: Overview| {
             let lister = backup.clone();
             // A long history in a bucket takes many requests, which cost money.
@@ -75,18 +81,28 @@ impl StatusPage {
             )
         };
         let page = Arc::new(Self {
-            service,
-            address: address.to_owned(),
+            vantage,
+            rates: Cache::new(
+                Box::new(move |last| Some(last.cloned().unwrap_or_default().continued(&counter))),
+                |_| SAMPLE_WATCHED,
+            ),
             history: Mutex::default(),
             sampling: Mutex::default(),
-            cluster: Cache::new(Box::new(move |last| members::ask(&*asker.node()?, &dir, last)), |_| {
+            cluster: Cache::new(Box::new(move |last| members::ask(&asker, last)), |_| {
                 Duration::from_secs(1)
             }),
             backup: backup.map(with_listing),
         });
         let sampled = Arc::clone(&page);
         thread::Builder::new().name("status-sample".to_owned()).spawn(move || {
+            let mut count = 0;
             while sampled.sample(SAMPLE_WATCHED) {
+                if sampled.can_ask() {
+                    if count % SAMPLES_PER_ROUND == 0 {
+                        sampled.rates.get();
+                    }
+                    count += 1;
+                }
                 thread::sleep(SAMPLE);
             }
         })?;
@@ -107,9 +123,16 @@ impl StatusPage {
         Some((kind, content.to_owned()))
     }
 
-    /// Reads the metrics, unless the last reading is younger than `age`. Returns false if the node is gone.
+    /// Returns false while the own node is not part of a running cluster.
+    fn can_ask(&self) -> bool {
+        (self.vantage.node()).is_none_or(|node| node.status().is_ok_and(|it| it.state == NodeState::Running))
+    }
+
+    /// Reads the own node's metrics, unless the last reading is younger than `age`. Returns false if the node is gone.
     fn sample(&self, age: Duration) -> bool {
-        let Some(node) = self.service.node() else { return false };
+        let Some(node) = self.vantage.node() else {
+            return matches!(*self.vantage, Vantage::Outside { .. });
+        };
         if let Ok(_sampling) = self.sampling.try_lock()
             && lock(&self.history).is_older_than(age)
         {
@@ -121,6 +144,7 @@ impl StatusPage {
 
     fn status(&self) -> Status<'_> {
         self.sample(SAMPLE_WATCHED);
+        let rates = self.rates.get().unwrap_or_default();
         let mut cluster = self.cluster.get();
         let program = cluster.as_mut().and_then(|it| it.survey.program.take());
         let backup = self.backup.as_ref().and_then(|(backup, listing)| {
@@ -128,7 +152,12 @@ impl StatusPage {
             state.store = listing.get().map(|listing| listing.with_paths(cluster.as_ref()));
             Some(state)
         });
-        let mut warnings = Vec::from_iter(warnings::of_service(&self.service, &self.address));
+        let (address, mut warnings) = match &*self.vantage {
+            Vantage::Member { service, address, .. } => {
+                (Some(address), Vec::from_iter(warnings::of_service(service, address)))
+            }
+            Vantage::Outside { .. } => (None, Vec::new()),
+        };
         let history = lock(&self.history);
         let figures = &history.figures;
         let leader = cluster.as_ref().and_then(|it| it.survey.leader.as_ref());
@@ -140,7 +169,7 @@ impl StatusPage {
         warnings.sort_by_key(|warning| warning.level);
         let warnings = warnings
             .into_iter()
-            .map(|it| it.with("CLUSTER", leader.unwrap_or(&self.address)))
+            .map(|it| it.with("CLUSTER", leader.or(address).map_or("CLUSTER", String::as_str)))
             .collect();
         let databases = Databases::new(cluster.as_ref(), figures);
         // Each member's list may have thousands of entries.
@@ -149,13 +178,14 @@ impl StatusPage {
             .filter_map(|it| it.answer.as_mut())
             .for_each(|answer| answer.databases = None);
         Status {
-            node: ThisNode::new(&self.address, figures),
+            node: address.map(|address| ThisNode::new(address, figures)),
             warnings,
             databases,
             cluster,
             program,
             backup,
-            history: history.points(),
+            history: rates.points(),
+            uncounted: rates.missing(),
         }
     }
 }

@@ -32,8 +32,8 @@ function verdict({ cluster, warnings }) {
 }
 
 function leaderTile(node, leader) {
-  const term = node.term ? `term ${number(node.term)}` : "";
-  return tile("Leader", leader === node.address ? "this node" : make("bdi.address", {}, leader ?? "–"), term);
+  const term = node?.term ? `term ${number(node.term)}` : "";
+  return tile("Leader", node && leader === node.address ? "this node" : make("bdi.address", {}, leader ?? "–"), term);
 }
 
 function votersTile(members) {
@@ -45,9 +45,20 @@ function votersTile(members) {
   return tile("Voters", `${able} of ${voters.length}`, detail, spare < 0 ? "critical" : able < voters.length ? "warning" : "");
 }
 
+function lockTile(cluster) {
+  if (!cluster?.knows_sessions) return tile("Write lock", "–", cluster?.leader ? "needs a member's certificate" : "");
+  const lock = cluster.oldest_write_lock;
+  if (!lock) return tile("Write lock", "free", "");
+  return tile("Write lock", `session ${lock.session}`, [name(lock.database), `, for ${duration(Math.max(0.001, lock.seconds))}`]);
+}
+
+function backupTile(backup) {
+  if (!backup) return tile("Backup", "not known", "no member makes one itself");
+  return tile("Backup", backup.has_succeeded ? `${duration(Math.max(1, Math.round(backup.age_seconds)))} old` : "none yet", "continuous");
+}
+
 function summary({ node, cluster, databases, backup }) {
-  const limit = node.data_limit_bytes ? `, limit ${size(node.data_limit_bytes)}` : "";
-  const age = backup?.age_seconds;
+  const limit = node?.data_limit_bytes ? `, limit ${size(node.data_limit_bytes)}` : "";
   return [
     cluster && !cluster.leader
       ? tile("Leader", "none", "no statement can run", "critical")
@@ -55,11 +66,10 @@ function summary({ node, cluster, databases, backup }) {
     votersTile(cluster?.members ?? []),
     tile("Data", size(databases.bytes), count(databases.count, "database") + limit),
     cluster?.files && tile("Replicated files", size(cluster.files.bytes), count(cluster.files.count, "file")),
-    backup
-      ? tile("Backup", backup.has_succeeded ? `${duration(Math.max(1, Math.round(age)))} old` : "none yet", "continuous")
-      : tile("Backup", "–", "not set on this member"),
-    sizeTile("Memory of this node", node.memory_bytes, node.memory_limit_bytes ? `limit ${size(node.memory_limit_bytes)}` : "no limit"),
-    sizeTile("Free disk of this node", node.disk_free_bytes, node.disk_size_bytes ? `of ${size(node.disk_size_bytes)}` : ""),
+    lockTile(cluster),
+    backupTile(backup ?? cluster?.backup),
+    node && sizeTile("Memory of this node", node.memory_bytes, node.memory_limit_bytes ? `limit ${size(node.memory_limit_bytes)}` : "no limit"),
+    node && sizeTile("Free disk of this node", node.disk_free_bytes, node.disk_size_bytes ? `of ${size(node.disk_size_bytes)}` : ""),
   ];
 }
 
@@ -84,7 +94,7 @@ function programSummary({ one_instance, active, restarts }) {
 function members({ node, cluster, program }) {
   if (!cluster) return note("Asking the members…");
   const columns = {
-    Address: (it) => [name(it.address), it.address === node.address && make("small", {}, " this node")],
+    Address: (it) => [name(it.address), it.address === node?.address && make("small", {}, " this node")],
     State: (it) => state(it, cluster),
     ...(program && { Program: (it) => programState(program, it.address) }),
     Role: (it) => it.role,
@@ -136,8 +146,12 @@ function timeline(database, from, to) {
   );
 }
 
-function backups(backup) {
-  if (!backup) return note(withCode("This member has no `--backup`. Replication is not a backup: it copies a mistaken DELETE too."));
+function backups({ backup, cluster }) {
+  if (!backup && cluster?.backup) return note(withCode("The page of a member with `--backup` shows them, and so does `dqlitepy backup --list STORE`."));
+  if (!backup) {
+    const unknown = "This page cannot see a separate `dqlitepy backup --follow`. Check its store with `dqlitepy status --check --backup STORE`.";
+    return note(withCode(`${unknown} Replication is not a backup: it copies a mistaken DELETE too.`));
+  }
   const store = backup.store;
   if (!store) return note("Listing the store…");
   if (!store.is_listed) return note("The store cannot be listed.");
@@ -155,24 +169,24 @@ function backups(backup) {
 
 function render(status) {
   const { node, cluster, history } = status;
-  showVerdict(...verdict(status), node.address);
-  show("address", name(node.address));
+  showVerdict(...verdict(status), node?.address);
+  show("address", node && name(node.address));
+  document.getElementById("probes").hidden = !node;
   const program = status.program && programSummary(status.program);
-  show("about", [`version ${node.version}`, cluster?.cluster_id && `cluster ${cluster.cluster_id}`, program].filter(Boolean).join(" · "));
+  show("about", [node && `version ${node.version}`, cluster?.cluster_id && `cluster ${cluster.cluster_id}`, program].filter(Boolean).join(" · "));
   show("warnings", status.warnings.map(notice));
   show("summary", summary(status));
   show("members", members(status));
-  const isFollower = cluster?.leader && cluster.leader !== node.address;
   const hasProgram = status.databases.has_folder;
   rates.statements = hasProgram ? "requests" : "statements";
   const notes = [
     hasProgram && "The program of dqlitepy run executes its SQL itself. Requests are its locks and commits, and other clients' statements.",
-    isFollower && `${hasProgram ? "They" : "Statements"} run on the leader: see the page of ${cluster.leader}.`,
+    status.uncounted.length && `Without ${status.uncounted.join(", ")}, whose metrics are not available.`,
   ];
   showRates(history, notes.filter(Boolean).join(" ") || null);
-  showLatency(history, !history.some((point) => point.statements || point.commits) && `No ${rates.statements} have run here in this time.`);
+  showLatency(history, !history.some((point) => point.statements || point.commits) && `No ${rates.statements} have run in this time.`);
   show("databases", databases(status.databases));
-  show("backup", backups(status.backup));
+  show("backup", backups(status));
 }
 
 async function fetchStatus() {
@@ -191,12 +205,12 @@ async function update() {
   if (document.hidden && last) return;
   const status = await fetchStatus();
   if (status) {
-    last = { address: status.node.address, at: Date.now() };
+    last = { address: status.node?.address, at: Date.now() };
     show("offline");
     return render(status);
   }
   showVerdict("critical", "No answer", last?.address);
-  const text = `This node does not answer.${last ? ` The page shows its state at ${time(last.at)}.` : ""}`;
+  const text = `${last && !last.address ? "dqlitepy status --http" : "This node"} does not answer.${last ? ` The page shows its state at ${time(last.at)}.` : ""}`;
   show("offline", notice({ level: "critical", text, remedy: "Open the page of another member, or run `dqlitepy status`. This page keeps trying." }));
 }
 

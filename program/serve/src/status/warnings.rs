@@ -213,7 +213,7 @@ pub(super) fn of_work(history: &History) -> Vec<Warning> {
             "Free some space, enlarge the disk, or delete data and run VACUUM. A member with a full disk cannot store writes.",
         ));
     }
-    if history.has_any(|point| point.memory_refusals) {
+    if history.has_memory_refusal() {
         found.push(critical(
             "The memory limit has refused writes in the last 15 minutes.",
             MEMORY,
@@ -225,7 +225,7 @@ pub(super) fn of_work(history: &History) -> Vec<Warning> {
         let text = format!("The databases have {data}, and the memory limit allows {limit}.");
         found.push(warning(&text, MEMORY));
     }
-    if history.has_any(|point| point.snapshot_failures) {
+    if history.has_snapshot_failure() {
         found.push(warning(
             "A snapshot has failed in the last 15 minutes, so the raft log grows.",
             "The node's log has the cause. Usually the disk or the memory is full.",
