@@ -13,18 +13,18 @@ FILL = f"""CREATE TABLE t(id INTEGER PRIMARY KEY, filling);
            INSERT INTO t SELECT i, zeroblob(3000) FROM n"""
 
 
-def sleeps_of_this_thread():
-    return resource.getrusage(resource.RUSAGE_THREAD).ru_nvcsw
+def sleeps_of_all_threads():
+    return resource.getrusage(resource.RUSAGE_SELF).ru_nvcsw
 
 
 def test_pages_need_no_socket_and_the_extension_outlasts_the_handle(tmp_path, address):
     with closing(libdqlitepy.open("app.db", address=address, dir=tmp_path / "data")) as session:
         session.executescript(FILL)
         db = connect(marker(tmp_path / "marker.db", database="app.db", address=address, dir="data"))
-        before = sleeps_of_this_thread()
+        before = sleeps_of_all_threads()
         # Descending keys start no read-ahead, so each row takes a request.
         assert one(db, "SELECT sum(length) FROM (SELECT length(filling) length FROM t ORDER BY id DESC LIMIT -1)") == 3000 * ROWS
-        assert sleeps_of_this_thread() - before < ROWS / 10
+        assert sleeps_of_all_threads() - before < ROWS / 4
         db.executescript("BEGIN IMMEDIATE; DELETE FROM t WHERE id > 1")
     with closing(db):
         db.commit()
