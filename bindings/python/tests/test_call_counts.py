@@ -29,7 +29,7 @@ LOADS = {
     "commit": (lambda it: (it.execute(INSERT, ROWS[0]), it.commit()), {"native": 17, "ctypes": 29}),
     "all by key": (lambda it: it.execute(SELECT, (1,)).fetchall(), {"native": 8, "ctypes": 19}),
     "120 texts": (lambda it: [it.execute(f"SELECT {number}") for number in range(120)], {"native": 720, "ctypes": 1800}),
-    "snapshot": (in_snapshot, {"native": 71, "ctypes": 87}),
+    "snapshot": (in_snapshot, {"native": 65, "ctypes": 81}),
     "executemany": (lambda it: it.executemany(INSERT, ROWS), {"native": 28, "ctypes": 731}),
 }
 

@@ -21,6 +21,10 @@ _NO_SPARE = (
 )
 
 
+class _SnapshotEndedError(Exception):
+    pass
+
+
 def may_use_spare(main: Session, named: Level | None, purpose: Purpose, sql: object = None) -> bool:
     """Asks without the connection's lock, whose holder may be waiting for the write lock."""
     turns = main._turns
@@ -35,19 +39,21 @@ def execute(main: Session, cursor: BaseCursor, sql: str, parameters: Parameters)
     if spare := snapshot.spare if snapshot else main._spares.at(main._spares.place_for_statement(), main):
         if not cursor._is_new:
             yield from main._wait(cursor._leave_source())
-        if (yield from spare._turn(_run, spare, snapshot, cursor, sql, parameters, purpose="fetch")):
+        try:
+            yield from spare._under_lock(_run(spare, snapshot, cursor, sql, parameters))
             return
+        except _SnapshotEndedError:
+            pass  # the rules tell what that means for this call
     yield from main._turn(_run, main, None, cursor, sql, parameters, level=cursor._level)
 
 
 @procedure
-def _run(source: Session, snapshot: Snapshot | None, cursor: BaseCursor, sql: str, parameters: Parameters) -> Steps[bool]:
+def _run(source: Session, snapshot: Snapshot | None, cursor: BaseCursor, sql: str, parameters: Parameters) -> Steps[None]:
     if snapshot and not (snapshot.spare and source._in_transaction):
         snapshot.lose()
-        return False
+        raise _SnapshotEndedError
     if pending := cursor._execute(source, sql, parameters):
         yield from source._wait(pending)
-    return True
 
 
 @procedure
@@ -72,7 +78,7 @@ def begin_snapshot(main: Session, level: Level, outer: Level | None) -> Steps[bo
             level.snapshot = None
             return False
         snapshot.spare = spare
-        yield from spare._turn(_begin, spare, purpose="fetch")
+        yield from spare._under_lock(_begin(spare))
     main._turns.scopes.enter(level)
     return True
 
@@ -105,7 +111,7 @@ def finish_snapshot(main: Session, level: Level, snapshot: Snapshot) -> Steps[No
     main._turns.scopes.leave(level, is_abandoned=False)
     snapshot.levels.discard(level)
     if not snapshot.levels:
-        yield from spare._turn(_end, main, snapshot, "COMMIT", purpose="fetch")
+        yield from spare._under_lock(_end(main, snapshot, "COMMIT"))
 
 
 @procedure
