@@ -12,7 +12,18 @@ from .side import Side
 
 Rounds = Iterator[Callable[[], object]]
 Prepare = Callable[[Side, int], Rounds]
-SUBJECTS = ("values", "statements", "modules", "bulk", "connections", "frameworks", "interfaces", "http", "program")
+SUBJECTS = (
+    "values",
+    "statements",
+    "transactions",
+    "modules",
+    "bulk",
+    "connections",
+    "frameworks",
+    "interfaces",
+    "http",
+    "program",
+)
 
 
 class Case(NamedTuple):

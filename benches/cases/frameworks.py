@@ -5,7 +5,7 @@ from collections.abc import Callable
 from typing import Any
 
 from . import Rounds, always, case
-from .data import BY_KEY, items, keys, tables
+from .data import ADD, BY_KEY, items, keys, tables
 from .side import Side
 
 
@@ -74,3 +74,15 @@ def orm_reflect(x: Side, n: int) -> Rounds:
 
     engine = x.engine(*tables(n))
     yield from always(lambda: MetaData().reflect(engine))
+
+
+@case(200, "commit")
+def aio_commit(x: Side, n: int) -> Rounds:
+    db, run = x.asyncio(*items(1000))
+
+    async def work() -> None:
+        for key in keys(n):
+            await db.execute(ADD, key)
+            await db.commit()
+
+    yield from always(lambda: run(work()))

@@ -1,7 +1,9 @@
 """dqlitepy, C, the extension and Django."""
 
 import itertools
+from contextlib import closing
 from functools import partial
+from importlib import import_module
 
 from . import Rounds, always, case
 from .data import ADD, BY_KEY, committed, count, items, keys, series, tables
@@ -97,3 +99,17 @@ def django_request(x: Side, n: int) -> Rounds:
             connection.close()
 
     yield from always(work)
+
+
+@case(100, "connection")
+def module_connect(x: Side, n: int) -> Rounds:
+    """`libdqlitepy.sqlite3`, with a connection and a function for each request."""
+    count(x.db(*items(1000), *tables(20)), BY_KEY, keys(1))
+    module = import_module("sqlite3" if x.is_plain else "libdqlitepy.sqlite3")
+
+    def request(key: tuple[int]) -> int:
+        with closing(module.connect(x.path if x.is_plain else x.name, **x.keys)) as db:
+            db.create_function("shout", 1, str.upper)
+            return count(db, "SELECT shout(name) FROM item WHERE id = ?", [key])
+
+    yield from always(lambda: sum(map(request, keys(n))))

@@ -3,7 +3,7 @@
 import json
 
 from . import Rounds, always, case
-from .data import ADD, count, items, keys, many, series, together, words
+from .data import ADD, committed, count, items, keys, many, series, together, words
 from .side import Side
 
 FTS = "CREATE VIRTUAL TABLE doc USING fts5(body)"
@@ -50,3 +50,19 @@ def rtree_window(x: Side, n: int) -> Rounds:
         f"INSERT INTO place SELECT i, i % 1000, i % 1000 + 1, i * 7 % 997, i * 7 % 997 + 1 FROM {series(5000)}",
     )
     yield from always(lambda: count(db, "SELECT id FROM place WHERE x0 > ?1 AND x1 < ?1 + 30 AND y0 > 100 AND y1 < 160", keys(n)))
+
+
+@case(500, "query")
+def fts_snippet(x: Side, n: int) -> Rounds:
+    """A search page: the best rows, each with an excerpt."""
+    db = x.db(FTS)
+    many(db, "INSERT INTO doc VALUES (?)", [(words(x, 50),) for _ in range(2000)])
+    search = "SELECT snippet(doc, 0, '[', ']', '...', 8) FROM doc WHERE doc MATCH 'w' || (? + 100) ORDER BY rank LIMIT 5"
+    yield from always(lambda: count(db, search, keys(n)))
+
+
+@case(200, "commit")
+def fts_trigger(x: Side, n: int) -> Rounds:
+    """A trigger keeps a full-text index in step with its table."""
+    db = x.db(FTS, *items(1), "CREATE TRIGGER indexed AFTER INSERT ON item BEGIN INSERT INTO doc VALUES (new.note); END")
+    yield from always(lambda: committed(db, ADD, keys(n)))
