@@ -9,9 +9,9 @@ use crate::client::{Client, MemberList, SessionInfo, Stop};
 use crate::ffi::guard::{guard_on, with};
 use crate::ffi::options::configure;
 use crate::ffi::{alloc, args, dqlitepy_handle, object};
+use crate::monitoring::{Subject, Totals};
 use crate::net::Address;
 use crate::render::Tree;
-use crate::wire::{Subject, Totals};
 
 /// Lists the client sessions on all cluster members, and shows which ones hold or wait for a write lock.
 ///

@@ -49,6 +49,7 @@ pub(super) fn mask(sql: &[u8], is_cut: bool, is_string: Option<IsString<'_>>, ou
             Class::String | Class::Blob | Class::Number => out.push('?'),
             Class::Quoted if !is_name() => out.push('?'),
             Class::Blank => push(out, ' '),
+            _ if text.iter().all(u8::is_ascii_graphic) => out.push_str(str::from_utf8(text).unwrap_or_default()),
             _ => {
                 for chunk in text.utf8_chunks() {
                     chunk.valid().chars().for_each(|c| push(out, c));

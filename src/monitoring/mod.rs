@@ -18,6 +18,7 @@ pub(crate) use ledger::LONGEST_SUMMED;
 pub(crate) use monitor::{Cause, Limits, Monitor, Verdict};
 
 use crate::wire::Process;
+pub(crate) use crate::wire::{Subject, Totals};
 
 /// Returns the id and name of a client's process, if known. `announcement` is the client's own report of both. `verified` is the
 /// process id according to the kernel, which overrides the reported id.

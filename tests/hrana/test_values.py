@@ -5,6 +5,7 @@ import random
 import struct
 from contextlib import closing
 
+from support.program import run
 from support.seeds import chosen_seed
 
 from .raw import PIPELINE, execute, rows
@@ -89,3 +90,9 @@ def test_a_wrong_value_is_refused_and_never_rounded(client):
         {"value": "1"},
     ]:
         assert client.post(execute("SELECT ?", value)).refusal == (400, "PROTOCOL_ERROR"), value
+
+
+def test_the_totals_of_the_statements_have_no_values(client, member):
+    client.sql("SELECT 'private', ? AS by_http", "private")
+    totals = run("statements", "--all", member.dir).stdout
+    assert "SELECT ?, ? AS by_http" in totals and "private" not in totals
