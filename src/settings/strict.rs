@@ -9,6 +9,9 @@ use super::opener::Opener;
 use crate::error::{Error, Result};
 use crate::node::settings::unknown;
 
+/// The URI parameters that SQLite applies to a replicated database too.
+const HONOURED_BY_SQLITE: [&str; 5] = ["vfs", "mode", "cache", "nolock", "immutable"];
+
 impl Settings {
     /// Returns the settings of the marker at `path`, or else those of `keys`. `is_bare` is as in `of_uri`.
     pub(crate) fn of_marker_or_keys(
@@ -32,17 +35,27 @@ impl Settings {
         Ok(settings)
     }
 
-    /// Returns the settings of a connection of `libdqlitepy.sqlite3`.
+    /// Returns the settings of a database that `libdqlitepy.sqlite3` opens or attaches.
     pub(crate) fn of_module(
         path: &Path,
         is_bare: bool,
         keys: &[(String, String)],
         opener: &dyn Opener,
     ) -> Result<Self> {
-        // Beside a marker, the extension would leave an unknown key to the driver.
-        let is_known = |key: &str| is_for_others(key) || Self::keys().any(|known| known == key);
+        // The extension would leave an unknown key to the driver, and Python's has none.
+        let is_known = |key: &str| {
+            HONOURED_BY_SQLITE
+                .into_iter()
+                .chain(Self::keys())
+                .any(|known| known == key)
+        };
         if let Some((key, _)) = keys.iter().find(|(key, _)| !is_known(key)) {
             return Err(unknown(key, Self::keys()));
+        }
+        if keys.iter().any(|(key, value)| key == "cache" && value == "shared") {
+            return Err(Error::invalid(
+                "with cache=shared, later connections to this path would get the first one's keys: leave it out",
+            ));
         }
         let mut settings = Self::of_marker_or_keys(path, is_bare, keys, opener)?;
         settings.cluster.check_bootstrap()?;

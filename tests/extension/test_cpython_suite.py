@@ -25,10 +25,17 @@ EXCLUDED = {
     "test_dbapi.MultiprocessTests.test_ctx_mgr_rollback_if_commit_failed": (
         "It expects a reader to block a commit. As in WAL mode, readers of a replicated database block nobody."
     ),
+    "test_dbapi.ConnectionTests.test_connect_positional_arguments": (
+        "It expects a DeprecationWarning of Python 3.13 to name the caller's file, and the caller is this runner."
+    ),
 }
 PLACE_OF_WARNING = "It expects a DeprecationWarning to name the caller's file, and the warning names our wrapper's."
 NO_WARNING = "It expects a DeprecationWarning for positional arguments, which our connect passes on by name."
+DESERIALIZES = "It calls deserialize, which would replace the replicated database with one in memory."
 EXCLUDED_FOR_OURS = {
+    "test_dbapi.SerializeTests.test_serialize_deserialize": DESERIALIZES,
+    "test_dbapi.SerializeTests.test_deserialize_wrong_args": DESERIALIZES,
+    "test_dbapi.SerializeTests.test_deserialize_corrupt_database": DESERIALIZES,
     "test_dbapi.ConnectionTests.test_connection_bad_reinit": (
         "It expects another text in the ProgrammingError of a connection whose second __init__ has failed."
     ),
@@ -39,7 +46,6 @@ EXCLUDED_FOR_OURS = {
     "test_dbapi.ModuleTests.test_deprecated_version": PLACE_OF_WARNING,
     "test_types.DateTimeTests.test_sqlite_date": PLACE_OF_WARNING,
     "test_types.DateTimeTests.test_sqlite_timestamp": PLACE_OF_WARNING,
-    "test_dbapi.ConnectionTests.test_connect_positional_arguments": NO_WARNING,
     "test_factory.ConnectionFactoryTests.test_connection_factory_as_positional_arg": NO_WARNING,
     "unittest.loader._FailedTest.test.test_sqlite3.test_cli": "Our module has no shell, because the program dqlitepy is one.",
 }

@@ -82,6 +82,46 @@ def test_it_never_opens_a_local_file(connect, tmp_path, address):
     assert {it: it.read_bytes() for it in tmp_path.iterdir()} == before
 
 
+def test_attach_opens_a_local_file_only_on_request(path, node, name):
+    with closing(standard.connect("local.db")) as local:
+        local.execute("CREATE TABLE t AS SELECT 7")
+    db = sqlite3.connect(path)
+    for database in ("local.db", "missing.db", "file:local.db?mode=ro"):
+        with pytest.raises(sqlite3.OperationalError, match=r"not a marker.*file:PATH\?vfs=unix"):
+            db.execute("ATTACH ? AS other", [database])
+    assert set(os.listdir()) == {path.name, "local.db"}
+    db.execute("ATTACH 'file:local.db?vfs=unix' AS local")
+    db.execute("ATTACH '' AS scratch")
+    db.execute("ATTACH ? AS other", [str(marker(path.with_name(name), **node))])
+    db.execute("CREATE TABLE other.t AS SELECT * FROM local.t")
+    assert one(sqlite3.connect(name), "SELECT * FROM t") == 7
+
+
+def test_vacuum_into_writes_a_local_copy(path):
+    db = sqlite3.connect(path)
+    db.executescript("CREATE TABLE t AS SELECT zeroblob(9000000) AS a; VACUUM; /* a backup */ vacuum INTO 'copy.db'")
+    with pytest.raises(sqlite3.OperationalError, match="already exists"):
+        db.execute("VACUUM INTO 'copy.db'")
+    with pytest.raises(sqlite3.OperationalError, match="unable to open"):
+        db.execute("VACUUM INTO 'missing/copy.db'")
+    with closing(standard.connect("file:copy.db?vfs=unix", uri=True)) as copy:
+        assert (one(copy, "SELECT length(a) FROM t"), one(copy, "PRAGMA integrity_check")) == (9000000, "ok")
+    assert set(os.listdir()) == {path.name, "copy.db"}
+
+
+@pytest.mark.skipif(sys.version_info < (3, 11), reason="needs Python 3.11, for deserialize")
+def test_deserialize_does_not_replace_a_replicated_database(path):
+    db, memory = sqlite3.connect(path), sqlite3.connect(":memory:")
+    db.execute("CREATE TABLE t AS SELECT 7")
+    image = db.serialize()
+    with pytest.raises(sqlite3.NotSupportedError, match="backup"):
+        db.deserialize(image)
+    db.execute("DROP TABLE t")
+    memory.deserialize(image)
+    memory.backup(db)
+    assert one(sqlite3.connect(path), "SELECT * FROM t") == 7
+
+
 def test_wrong_keys_fail_at_once(path, address):
     for database, keys, message in [
         ("a.db", {"dir": "data", "address": address, "storage": "disk"}, "memory or file"),
@@ -90,6 +130,9 @@ def test_wrong_keys_fail_at_once(path, address):
         ("a.db", {"cluster": {address}}, "takes a set"),
         (path, {"timeot_ms": 5}, '"timeot_ms" is no setting'),
         (path, {"cluster": address}, "cannot change cluster"),
+        (path, {"_foreign_keys": 1}, '"_foreign_keys" is no setting'),
+        (path, {"modeof": "other.db"}, '"modeof" is no setting'),
+        ("file:a.db?cache=shared", {"cluster": address}, "the first one's keys"),
     ]:
         with pytest.raises(sqlite3.Error, match=message):
             sqlite3.connect(database, **keys)
@@ -140,6 +183,21 @@ def test_a_statement_without_a_cluster_has_its_cause(address):
     for call in (lambda: db.execute("SELECT * FROM t"), lambda: db.executemany("INSERT INTO t VALUES (?)", [[1]])):
         with pytest.raises(sqlite3.OperationalError, match="^disk I/O error: .*leader"):
             call()
+
+
+@pytest.mark.parametrize("earlier", ["locked", "reported", "unreported"])
+def test_an_error_of_sqlite_itself_gets_no_earlier_cause(path, address, earlier):
+    db, other = sqlite3.connect(path, timeout=0), sqlite3.connect(path)
+    db.executescript("CREATE TABLE t(a); PRAGMA max_page_count = 3")
+    if earlier == "locked":
+        with other.transaction(), pytest.raises(sqlite3.OperationalError, match="locked"):
+            db.execute("BEGIN IMMEDIATE")
+    else:
+        cursor = db.cursor(sqlite3.Cursor if earlier == "reported" else standard.Cursor)
+        with pytest.raises(sqlite3.OperationalError, match="^disk I/O error" + (": .*leader" if earlier == "reported" else "$")):
+            cursor.execute("ATTACH ? AS gone", [f"file:gone?cluster={address}&timeout_ms=50"])
+    with pytest.raises(sqlite3.OperationalError, match="^database or disk is full$"):
+        db.execute("INSERT INTO t VALUES (zeroblob(99999))")
 
 
 def test_it_is_a_creator_for_sqlalchemy(node, name, address):

@@ -1,5 +1,6 @@
 """transaction() and run_transaction() of libdqlitepy.sqlite3 commit all or nothing, and at most once."""
 
+import sqlite3 as standard
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, nullcontext
@@ -52,11 +53,13 @@ def test_a_block_locks_and_commits_and_a_nested_one_is_a_savepoint(path, other, 
 
 
 @in_each_mode
-def test_a_block_leaves_an_open_transaction_alone(path, other, mode):
+@pytest.mark.parametrize("change", ["INSERT INTO t VALUES (1)", "DROP TABLE t; CREATE TABLE t AS SELECT 1 AS a"])
+def test_a_block_leaves_an_open_transaction_alone(path, other, mode, change):
     db = sqlite3.connect(path, **mode)
     if not db.in_transaction:
         db.execute("BEGIN")
-    add(db, 1)
+    for statement in change.split(";"):
+        db.execute(statement)
     with pytest.raises(sqlite3.ProgrammingError, match="a transaction is open"):
         db.run_transaction(values)
     assert (values(db), values(other)) == ([1], [])
@@ -67,7 +70,16 @@ def leave(db):
         pass
 
 
-@pytest.mark.parametrize("commit", [sqlite3.Connection.commit, leave, lambda db: db.executescript("SELECT 1")])
+@pytest.mark.parametrize(
+    "commit",
+    [
+        sqlite3.Connection.commit,
+        leave,
+        lambda db: db.executescript("SELECT 1"),
+        lambda db: setattr(db, "isolation_level", None),
+        lambda db: setattr(db, "autocommit", True),
+    ],
+)
 def test_a_block_cannot_be_committed_in_part(path, other, commit):
     with pytest.raises(sqlite3.ProgrammingError, match="would commit a part"), sqlite3.connect(path).transaction() as tx:
         add(tx, 1)
@@ -75,16 +87,31 @@ def test_a_block_cannot_be_committed_in_part(path, other, commit):
     assert values(other) == []
 
 
+REST = "WITH n(i) AS (VALUES (2)) INSERT INTO t SELECT i FROM n"
+
+
+@in_each_mode
 @pytest.mark.parametrize("is_nested", [False, True])
-def test_the_rest_of_a_transaction_is_not_committed_after_sqlite_has_rolled_it_back(path, other, is_nested):
+@pytest.mark.parametrize(
+    "go_on",
+    [
+        lambda tx: add(tx, 2),
+        lambda tx: tx.execute(REST),
+        lambda tx: tx.cursor().execute(REST),
+        lambda tx: tx.executemany(REST, [()]),
+        lambda tx: tx.executescript(REST),
+        lambda tx: tx.run_transaction(lambda it: add(it, 2)),
+    ],
+)
+def test_the_rest_of_a_transaction_is_not_committed_after_sqlite_has_rolled_it_back(path, other, mode, is_nested, go_on):
     def fail(tx):
         tx.execute("INSERT OR ROLLBACK INTO t VALUES (1)")
 
-    with pytest.raises(sqlite3.OperationalError, match="has ended"), sqlite3.connect(path).transaction() as tx:
+    with pytest.raises(sqlite3.OperationalError, match="has ended"), sqlite3.connect(path, **mode).transaction() as tx:
         add(tx, 1)
         with pytest.raises(sqlite3.IntegrityError):
             tx.run_transaction(fail) if is_nested else fail(tx)
-        add(tx, 2)
+        go_on(tx)
     add(other, 3)
     assert values(other) == [3]
 
@@ -191,7 +218,7 @@ def test_a_lost_read_is_repeated_unless_the_function_has_committed(leader, commi
         calls.append(tx.execute("INSERT INTO log VALUES (1)").rowcount)
         if commits_first:
             tx.execute("COMMIT")
-            tx.execute("BEGIN IMMEDIATE")
+            tx.cursor(standard.Cursor).execute("BEGIN IMMEDIATE")
         if len(calls) == 1:
             leader.change()
         return values(tx)

@@ -10,6 +10,7 @@ use std::time::Duration;
 use super::host::{Api, RawFile, code, text};
 use super::names::path_of;
 use crate::db::polled_interrupts::Flag;
+use crate::db::words;
 use crate::extension::{Host, Place, Running};
 
 thread_local! {
@@ -89,6 +90,11 @@ impl Connection {
     /// Returns false between statements, where the flag may be left from an earlier one. A backup must not heed it.
     pub(super) fn runs_statement(&self) -> bool {
         self.busy_statements().next().is_some()
+    }
+
+    pub(super) fn runs_vacuum(&self) -> bool {
+        let sql = self.running().and_then(|it| it.sql.utf8_chunks().next());
+        (sql.and_then(|it| words(it.valid()).next())).is_some_and(|verb| verb.eq_ignore_ascii_case("VACUUM"))
     }
 
     /// Returns the address of the connection, unless other connections may use the file too.

@@ -8,8 +8,9 @@ use super::host::{Methods, RawFile, code, text};
 use super::joint_commit;
 use super::journal::IN_MEMORY;
 use super::names::Names;
+use super::opening::Opening;
 use super::session;
-use super::state::{Inner, Outcomes};
+use super::state::{Inner, Outcomes, forget_failure};
 use crate::error::{Error, Result};
 use crate::extension::{Answer, File, Level, Pragmas};
 use crate::ffi::guard::caught;
@@ -45,12 +46,21 @@ static METHODS: Methods = Methods {
 };
 
 impl Database {
-    pub(super) fn new(settings: Result<Settings>, is_read_only: bool, connection: Connection, names: Names) -> Self {
+    pub(super) fn new(
+        settings: Result<Settings>,
+        is_read_only: bool,
+        connection: Connection,
+        names: Names,
+        local: Option<Opening>,
+    ) -> Self {
         let file = settings.and_then(|settings| File::open(settings, is_read_only));
         let inner = Box::new(Inner {
             last_error: file.as_ref().err().map(ToString::to_string).unwrap_or_default(),
             warning: warning_about(names.path()),
             outcomes: Outcomes::default(),
+            is_writing: false,
+            answer: String::new(),
+            local,
             file,
             connection,
             names,
@@ -76,6 +86,25 @@ impl Database {
 unsafe fn inner<'a>(file: *mut RawFile) -> &'a mut Inner {
     // SAFETY: the caller's promise.
     unsafe { &mut *(*file.cast::<Database>()).inner }
+}
+
+/// Replaces a refused local file with the ordinary one, for VACUUM INTO. xOpen cannot tell that statement from an ATTACH, because
+/// SQLite names the connection only afterwards. Until then SQLite has seen an empty file, which the target has to be.
+///
+/// # Safety
+/// `file` is the open `Database` that was made for `opening`, and its state is not borrowed.
+unsafe fn become_ordinary(file: *mut RawFile, opening: &Opening) {
+    // SAFETY: the caller's promise. Either the room gets the state back, or this is the last use of the box that `new` made.
+    unsafe {
+        let refused = file.cast::<Database>().read();
+        if opening.open_ordinary(file) {
+            drop(Box::from_raw(refused.inner));
+        } else {
+            let path = (*refused.inner).names.path().display();
+            (*refused.inner).file = Err(Error::invalid(format!("VACUUM INTO cannot create {path}")));
+            file.cast::<Database>().write(refused);
+        }
+    }
 }
 
 unsafe extern "C" fn close(file: *mut RawFile) -> c_int {
@@ -174,9 +203,12 @@ unsafe extern "C" fn lock(file: *mut RawFile, wanted: c_int) -> c_int {
     let code = inner.call(code::IOERR_LOCK, |file, host| {
         allowed.and_then(|()| file.lock(wanted, host)).map(|()| code::OK)
     });
-    if code == code::OK && wanted == Level::Exclusive {
+    match wanted {
+        _ if code != code::OK => {}
+        Level::None | Level::Read => forget_failure(),
+        Level::Write => inner.is_writing = true,
         // SAFETY: the borrow has ended, and `unlock` and `close` call `leave`.
-        unsafe { joint_commit::enter((*file.cast::<Database>()).inner) };
+        Level::Exclusive => unsafe { joint_commit::enter((*file.cast::<Database>()).inner) },
     }
     code
 }
@@ -188,6 +220,7 @@ unsafe extern "C" fn unlock(file: *mut RawFile, wanted: c_int) -> c_int {
         return code::OK;
     }
     joint_commit::leave(inner);
+    inner.is_writing = false;
     inner.call(code::IOERR_UNLOCK, |file, _| {
         file.unlock(level(wanted)).map(|()| code::OK)
     })
@@ -209,6 +242,10 @@ unsafe extern "C" fn control(file: *mut RawFile, operation: c_int, argument: *mu
         PDB => {
             inner.connection.handle = argument.cast_const().cast();
             inner.interrupt_flag = inner.connection.interrupt_flag();
+            if let Some(opening) = inner.local.take().filter(|_| inner.connection.runs_vacuum()) {
+                // SAFETY: the borrow has ended.
+                unsafe { become_ordinary(file, &opening) };
+            }
         }
         BUSYHANDLER => inner.connection.busy_handler = argument.cast_const().cast(),
         // The first signal of a commit that arrives stores it. SQLite sends SYNC, then xSync unless synchronous is OFF, and then

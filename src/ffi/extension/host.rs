@@ -13,6 +13,7 @@ pub(super) mod code {
     pub(in super::super) const ERROR: c_int = 1;
     pub(in super::super) const BUSY: c_int = 5;
     pub(in super::super) const INTERRUPT: c_int = 9;
+    pub(in super::super) const IOERR: c_int = 10;
     pub(in super::super) const NOTFOUND: c_int = 12;
     pub(in super::super) const FULL: c_int = 13;
     pub(in super::super) const CANTOPEN: c_int = 14;

@@ -30,6 +30,8 @@ use names::Names;
 use opening::Opening;
 
 const NAME: &CStr = c"dqlitepy";
+/// The VFS of Python's `libdqlitepy.sqlite3`, which refuses local databases. ATTACH uses its connection's VFS, so it does too.
+const STRICT_NAME: &CStr = c"dqlitepy-strict";
 const OLDEST_HOST: c_int = 3_037_000;
 
 /// The extension's VFS, allocated once for each copy of SQLite that loads the extension. It is never freed.
@@ -124,12 +126,12 @@ unsafe fn register(api: Api) -> Result<()> {
     // SAFETY: as above.
     let theirs = unsafe { &*former };
     let own_size = size_of::<Journal>().max(size_of::<Database>()) as c_int;
-    let base = RawVfs {
+    let base = |name: &CStr| RawVfs {
         version: 2,
         file_size: theirs.file_size.max(own_size),
         longest_path: theirs.longest_path,
         next: ptr::null_mut(),
-        name: NAME.as_ptr(),
+        name: name.as_ptr(),
         data: ptr::null_mut(),
         open,
         delete,
@@ -145,13 +147,17 @@ unsafe fn register(api: Api) -> Result<()> {
         last_error: theirs.last_error.and(Some(last_error)),
         time_in_ms: theirs.time_in_ms.and(Some(time_in_ms)),
     };
-    let vfs = Box::into_raw(Box::new(Vfs { base, former, api }));
-    NEWEST.store(vfs, Ordering::Release);
-    // SAFETY: the VFS is whole and is never freed, and the library is never unloaded (-z nodelete).
-    match unsafe { api.vfs_register(vfs.cast(), 1) } {
-        code::OK => Ok(()),
-        other => Err(Error::internal(format!("SQLite refuses the VFS with code {other}"))),
+    for (name, is_default) in [(STRICT_NAME, false), (NAME, true)] {
+        let base = base(name);
+        let vfs = Box::into_raw(Box::new(Vfs { base, former, api }));
+        NEWEST.store(vfs, Ordering::Release);
+        // SAFETY: the VFS is whole and is never freed, and the library is never unloaded (-z nodelete).
+        let result = unsafe { api.vfs_register(vfs.cast(), is_default.into()) };
+        if result != code::OK {
+            return Err(Error::internal(format!("SQLite refuses the VFS with code {result}")));
+        }
     }
+    Ok(())
 }
 
 thread_local! {
@@ -159,8 +165,9 @@ thread_local! {
     static HAS_BARE_NAME: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Returns the connection settings for the database at `path` if it is replicated, or None for an ordinary SQLite file.
-fn settings_of(opening: &Opening, path: &Path) -> Option<Result<Settings>> {
+/// Returns the connection settings for the database at `path` if it is replicated, or None for an ordinary SQLite file. With
+/// `is_strict`, such a file is an error.
+fn settings_of(opening: &Opening, path: &Path, is_strict: bool) -> Option<Result<Settings>> {
     let Opening { api, name, .. } = *opening;
     let owned = |text: &CStr| text.to_string_lossy().into_owned();
     // SAFETY: see `Opening`; the keys and values of such a name are strings.
@@ -171,7 +178,7 @@ fn settings_of(opening: &Opening, path: &Path) -> Option<Result<Settings>> {
     };
     let value = |wanted: &str| pairs.iter().find(|(key, _)| key == wanted).map(|it| it.1.as_bytes());
     let is_bare = HAS_BARE_NAME.take();
-    if value("_dqlitepy_module").is_some() {
+    if is_strict {
         return Some(Settings::of_module(path, is_bare, &pairs, opening));
     }
     let of_uri = || Settings::of_uri(path, is_bare, &pairs, opening);
@@ -206,7 +213,7 @@ unsafe fn check_locks(api: Api, name: *const c_char) -> Result<()> {
 /// `vfs` is a registered VFS with a method of ours.
 unsafe fn own(vfs: *mut RawVfs) -> *mut Vfs {
     // SAFETY: the caller's promise.
-    match unsafe { text((*vfs).name) } == Some(NAME) {
+    match [Some(NAME), Some(STRICT_NAME)].contains(&unsafe { text((*vfs).name) }) {
         true => vfs.cast(),
         false => NEWEST.load(Ordering::Acquire),
     }
@@ -231,6 +238,13 @@ unsafe extern "C" fn open(
     // SAFETY: SQLite passes this VFS, a name or NULL, and aligned room of `file_size` bytes for the file.
     unsafe {
         let api = (*own(vfs)).api;
+        let is_strict = text((*vfs).name) == Some(STRICT_NAME);
+        let opening = Opening {
+            api,
+            former: former(vfs),
+            name,
+            flags,
+        };
         (*file).methods = ptr::null();
         let is_ours = caught(|| {
             if let Some(name) = text(name).filter(|_| flags & SUPER_JOURNAL != 0) {
@@ -241,22 +255,19 @@ unsafe extern "C" fn open(
                 }
                 file.cast::<Journal>().write(Journal::new());
             } else if let Some(path) = text(name).filter(|_| flags & MAIN_DB != 0).map(names::path_of)
-                && let Some(settings) = settings_of(
-                    &Opening {
-                        api,
-                        former: former(vfs),
-                        name,
-                        flags,
-                    },
-                    path,
-                )
+                && let Some(settings) = settings_of(&opening, path, is_strict)
             {
-                let settings = check_locks(api, name).and(settings);
+                let is_local = is_strict && settings.is_err() && settings_of(&opening, path, false).is_none();
+                let local = is_local.then_some(opening);
+                let settings = check_locks(api, name).and(settings).map_err(|error| match is_local {
+                    true => error.with("to ATTACH a local file, which is not replicated, write file:PATH?vfs=unix"),
+                    false => error,
+                });
                 let connection = Connection::new(api, flags & SHARED_CACHE != 0);
                 let is_placeholder = api.uri_boolean(name, c"_dqlitepy_placeholder".as_ptr(), 0) != 0;
                 let names = Names::new(path, api.filename_journal(name), api.filename_wal(name), is_placeholder);
                 file.cast::<Database>()
-                    .write(Database::new(settings, flags & READONLY != 0, connection, names));
+                    .write(Database::new(settings, flags & READONLY != 0, connection, names, local));
             }
             Ok(!(*file).methods.is_null())
         });

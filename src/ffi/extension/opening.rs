@@ -5,12 +5,32 @@ use std::ffi::{c_char, c_int};
 use super::host::{Api, RawFile, RawVfs, code, flag};
 use crate::settings::Opener;
 
-/// The arguments that SQLite passes to the VFS's xOpen method for a main database. They are valid only during that call.
+/// The arguments that SQLite passes to the VFS's xOpen method for a main database. They are valid until the file is closed.
+#[derive(Clone, Copy)]
 pub(super) struct Opening {
     pub(super) api: Api,
     pub(super) former: *mut RawVfs,
     pub(super) name: *const c_char,
     pub(super) flags: c_int,
+}
+
+impl Opening {
+    /// Opens the ordinary file in the room of `file`. Returns false if that has failed, and the room holds no open file.
+    ///
+    /// # Safety
+    /// `file` is the room that SQLite has passed with these arguments, and nothing in it is borrowed.
+    pub(super) unsafe fn open_ordinary(&self, file: *mut RawFile) -> bool {
+        let mut granted = 0;
+        // SAFETY: the caller's promise. As SQLite does, this closes the file if a failed xOpen has set its methods.
+        unsafe {
+            (*file).methods = std::ptr::null();
+            let is_open = ((*self.former).open)(self.former, self.name, file, self.flags, &raw mut granted) == code::OK;
+            if !is_open && let Some(methods) = (*file).methods.as_ref() {
+                (methods.close)(file);
+            }
+            is_open
+        }
+    }
 }
 
 impl Opener for Opening {

@@ -1,11 +1,13 @@
 //! Holds the state behind a replicated database's file. Converts its errors to SQLite codes, and saves the message for
 //! `PRAGMA dqlitepy_error`.
 
+use std::cell::Cell;
 use std::ffi::c_int;
 
 use super::connection::Connection;
 use super::host::code;
 use super::names::Names;
+use super::opening::Opening;
 use crate::db::polled_interrupts::{Flag, heeding};
 use crate::error::{Error, Kind, Result};
 use crate::extension::{Answer, File, Host, Pragmas, RUN_AGAIN};
@@ -13,6 +15,21 @@ use crate::ffi::guard::caught;
 use crate::fork;
 use crate::log;
 use crate::pages::FENCED_OFF;
+
+thread_local! {
+    /// The cause of this thread's last error that has only a vague text in SQLite. `PRAGMA dqlitepy_new_error` takes it and the next
+    /// transaction drops it, so that it never explains a later error of SQLite's own. It may be that of an attached database.
+    static NEW_ERROR: Cell<String> = const { Cell::new(String::new()) };
+}
+
+/// A thread whose variables are gone has no error.
+fn exchange_new_error(cause: String) -> String {
+    NEW_ERROR.try_with(|it| it.replace(cause)).unwrap_or_default()
+}
+
+pub(super) fn forget_failure() {
+    exchange_new_error(String::new());
+}
 
 pub(super) struct Inner {
     /// The file, or the error from opening it. The error is deferred to the first use, because `PRAGMA dqlitepy_error` works only
@@ -24,6 +41,11 @@ pub(super) struct Inner {
     pub(super) last_error: String,
     pub(super) warning: String,
     pub(super) outcomes: Outcomes,
+    pub(super) is_writing: bool,
+    /// Holds the text that a PRAGMA returns.
+    pub(super) answer: String,
+    /// Set if the strict VFS has refused a local file.
+    pub(super) local: Option<Opening>,
     pub(super) pragmas: Pragmas,
     /// Whether SQLite's xFileControl calls reach this file. SQLite makes some while opening a file, but a VFS that wraps ours may
     /// not forward them.
@@ -42,7 +64,6 @@ pub(super) struct Outcomes {
     commits: u64,
     /// The failures that have changed nothing, and that another attempt may not meet.
     losses: u64,
-    text: String,
 }
 
 impl Inner {
@@ -87,6 +108,9 @@ impl Inner {
 
     pub(super) fn fail(&mut self, code: c_int, error: &Error) -> c_int {
         self.last_error = error.to_string();
+        if [code::IOERR, code::FULL, code::CANTOPEN].contains(&(code & 0xff)) {
+            exchange_new_error(self.last_error.clone());
+        }
         match error.kind() {
             Kind::Unknown => self.outcomes.commits += 1,
             _ if code == code::INTERRUPT => {}
@@ -136,9 +160,15 @@ impl Inner {
             return Answer::Text(&self.warning);
         }
         if name.eq_ignore_ascii_case("dqlitepy_outcomes") {
-            let Outcomes { commits, losses, text } = &mut self.outcomes;
-            *text = format!("{commits} {losses}");
-            return Answer::Text(text);
+            self.answer = format!("{} {}", self.outcomes.commits, self.outcomes.losses);
+            return Answer::Text(&self.answer);
+        }
+        if name.eq_ignore_ascii_case("dqlitepy_new_error") {
+            self.answer = exchange_new_error(String::new());
+            return Answer::Text(&self.answer);
+        }
+        if name.eq_ignore_ascii_case("dqlitepy_is_writing") {
+            return Answer::Text(if self.is_writing { "1" } else { "0" });
         }
         if name.eq_ignore_ascii_case("dqlitepy_database") {
             return Answer::Text(self.file.as_ref().map_or("", File::name));

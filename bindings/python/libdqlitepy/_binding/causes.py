@@ -24,8 +24,10 @@ def cause_of(connection: sqlite3.Connection) -> str:
 
 
 def add_cause(error: sqlite3.OperationalError, connection: sqlite3.Connection) -> None:
-    if str(error) in _VAGUE_ERRORS and (cause := cause_of(connection)):
-        error.args = (f"{error}: {cause}",)
+    """Call it in the thread of the error, before the next statement. SQLite's own errors have the same texts, and no cause."""
+    with suppress(sqlite3.Error):
+        if str(error) in _VAGUE_ERRORS and (cause := ask(connection, "dqlitepy_new_error")):
+            error.args = (f"{error}: {cause}",)
 
 
 def require_replicated(connection: sqlite3.Connection, otherwise: Exception) -> None:

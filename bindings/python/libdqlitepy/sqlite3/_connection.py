@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import sqlite3
+import sys
 from collections.abc import Callable, Iterable
 from sqlite3 import OperationalError
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
-from libdqlitepy._binding.causes import add_cause, require_replicated
+from libdqlitepy._binding.causes import add_cause, ask, require_replicated
 from libdqlitepy._binding.extension import register_vfs
 from libdqlitepy.monitoring import _print_warnings
-from libdqlitepy.sqlite3._transactions import Transactions
+from libdqlitepy.sqlite3._transactions import Transactions, ended_in_block
 from libdqlitepy.sqlite3._uri import IN_MEMORY, Name, uri_of
 
 if TYPE_CHECKING:
@@ -31,22 +32,30 @@ class Cursor(sqlite3.Cursor):
     """A cursor whose statements report the cause of an error. Fetches do not, so that rows cost no call of Python code."""
 
     def execute(self, sql: str, parameters: Any = (), /) -> Self:
+        connection = self.connection
+        if isinstance(connection, Transactions) and connection._depth and not connection.in_transaction:
+            raise ended_in_block()
         try:
             _execute(self, sql, parameters)
         except OperationalError as error:
-            add_cause(error, self.connection)
+            add_cause(error, connection)
             raise
         return self
 
     def executemany(self, sql: str, parameters: Iterable[Any], /) -> Self:
+        connection = self.connection
+        if isinstance(connection, Transactions) and connection._depth and not connection.in_transaction:
+            raise ended_in_block()
         try:
             return super().executemany(sql, parameters)
         except OperationalError as error:
-            add_cause(error, self.connection)
+            add_cause(error, connection)
             raise
 
     def executescript(self, script: str, /) -> Self:
         connection = self.connection
+        if isinstance(connection, Transactions) and connection._depth and not connection.in_transaction:
+            raise ended_in_block()
         # Only in the legacy mode does a script commit first.
         if isinstance(connection, Transactions) and not isinstance(getattr(connection, "autocommit", None), bool):
             connection._refuse_in_block("executescript()")
@@ -75,6 +84,8 @@ class Connection(Transactions):
 
     def execute(self, sql: str, parameters: Any = (), /) -> Cursor:
         cursor = _cursor(self, Cursor)
+        if self._depth and not self.in_transaction:
+            raise ended_in_block()
         try:
             _execute(cursor, sql, parameters)
         except OperationalError as error:
@@ -100,6 +111,16 @@ class Connection(Transactions):
     def rollback(self) -> None:
         super().rollback()
         self._settled_changes = self.total_changes
+
+    if sys.version_info >= (3, 11):
+
+        def deserialize(self, data: Any, /, *, name: str = "main") -> None:
+            if ask(self, '"{}".dqlitepy_database'.format(name.replace('"', '""'))):
+                raise sqlite3.NotSupportedError(
+                    "deserialize() would put a database in this process's memory in the place of the replicated one: "
+                    "call it on a connection to :memory:, and copy that with backup()"
+                )
+            super().deserialize(data, name=name)
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None, /

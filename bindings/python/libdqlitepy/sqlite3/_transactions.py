@@ -58,6 +58,13 @@ class Transactions(sqlite3.Connection):
         self._interrupts += 1
         super().interrupt()
 
+    if not TYPE_CHECKING:  # where it would hide mistyped names
+
+        def __setattr__(self, name: str, value: object) -> None:
+            if (name == "isolation_level" and value is None) or (name == "autocommit" and value is True):
+                self._refuse_in_block(f"{name} = {value}")
+            super().__setattr__(name, value)
+
     def _outcomes(self) -> tuple[int, int]:
         """Returns the numbers of possible commits and of lost transactions so far."""
         commits, losses = (ask(self, "dqlitepy_outcomes") or "0 0").split()
@@ -75,14 +82,13 @@ class Transactions(sqlite3.Connection):
         if self._depth:
             if self._thread != threading.get_ident():
                 raise sqlite3.ProgrammingError("another thread is inside transaction(): give each thread its own connection")
-            if not self.in_transaction:
-                raise _ended()
             yield from self._savepoint()
             return
         # With autocommit=False, a transaction is always open.
         reopens = getattr(self, "autocommit", None) is False
         if self.in_transaction:
-            if not reopens or self.total_changes != self._settled_changes:
+            # total_changes does not count a change of the schema.
+            if not reopens or self.total_changes != self._settled_changes or ask(self, "dqlitepy_is_writing") == "1":
                 raise sqlite3.ProgrammingError("a transaction is open: call commit() or rollback() before transaction()")
             self.execute("COMMIT")
         is_ours = True
@@ -119,7 +125,7 @@ class Transactions(sqlite3.Connection):
                 self.execute(f"RELEASE {name}")
             except sqlite3.OperationalError as error:
                 if str(error).startswith("no such savepoint"):
-                    raise _ended() from None
+                    raise ended_in_block() from None
                 raise
         except BaseException:
             if depth:
@@ -144,5 +150,6 @@ class Transactions(sqlite3.Connection):
             )
 
 
-def _ended() -> sqlite3.OperationalError:
+def ended_in_block() -> sqlite3.OperationalError:
+    """Returns the error for the remaining statements of such a block, each of which would otherwise commit by itself."""
     return sqlite3.OperationalError("an error, a rollback or a COMMIT has ended the transaction inside transaction()")

@@ -14,8 +14,9 @@ from libdqlitepy._driver.target import _quoted
 Name: TypeAlias = "str | bytes | os.PathLike[str] | os.PathLike[bytes]"
 
 IN_MEMORY = ":memory:"
-# With these parameters the extension applies the rules of open(), and never passes the path on to SQLite's own VFS.
-_ENDING = "vfs=dqlitepy&_dqlitepy_module=1"
+# This VFS applies the rules of open(), and refuses local files. A shared cache would come with another connection's keys.
+_VFS = "dqlitepy-strict"
+_ENDING = f"vfs={_VFS}&cache=private"
 
 
 def uri_of(database: Name, keys: Mapping[str, object]) -> str:
@@ -38,6 +39,6 @@ def uri_of(database: Name, keys: Mapping[str, object]) -> str:
         raise sqlite3.ProgrammingError("the URI contains #: write it as %23")
     path, _, query = name.partition("?")
     query = "&".join(filter(None, [query.removesuffix(_ENDING).rstrip("&"), *pairs, _ENDING]))
-    if any(key == "vfs" and value != "dqlitepy" for key, value in parse_qsl(query)):
+    if any(key == "vfs" and value not in ("dqlitepy", _VFS) for key, value in parse_qsl(query)):
         raise sqlite3.ProgrammingError("a replicated database cannot have another vfs: leave it out")
     return f"{path}?{query}"
