@@ -17,8 +17,6 @@ const MISPACKED: &str = "a packed log entry does not unpack to its original, and
                          packed_log off, check this machine's memory, and please report this";
 /// Larger buffers are freed after their batch.
 const KEPT_BUFFER: usize = 512 << 10;
-/// Deltas up to this size are not compressed. They are mostly cell pointers, of which LZ4 saves a tenth, and a write takes whole blocks.
-const SHORT_DELTAS: usize = PAGE_SIZE / 2;
 
 /// Recognizes bulk writes. Their pages are new, so packing them would add half to their processor time, and save little.
 #[derive(Default)]
@@ -161,10 +159,7 @@ impl Packer {
             Some(())
         })?;
         let block = room_in(&mut self.decoder.buffer, get_maximum_output_size(self.deltas.len()))?;
-        let length = match self.deltas.len() <= SHORT_DELTAS {
-            true => put_literals(&self.deltas, block),
-            false => compress_into(&self.deltas, block).ok()?,
-        };
+        let length = compress_into(&self.deltas, block).ok()?;
         self.bulk.note_sizes(command, self.deltas.len(), length);
         let packed = into.get_mut(..SIZES + length.next_multiple_of(8))?;
         packed[..SIZES].copy_from_slice(&(command.len() as u64 | (length as u64) << 32).to_le_bytes());
@@ -174,39 +169,10 @@ impl Packer {
     }
 }
 
-/// Writes an LZ4 block that holds `bytes` uncompressed, and returns its size. `block` has room for the longest compressed one.
-fn put_literals(bytes: &[u8], block: &mut [u8]) -> usize {
-    /// The largest length that fits into the first byte. Further bytes add to it, up to the first one below 255.
-    const IN_TOKEN: usize = 15;
-    block[0] = (bytes.len().min(IN_TOKEN) as u8) << 4;
-    let mut start = 1;
-    if let Some(more) = bytes.len().checked_sub(IN_TOKEN) {
-        start = 2 + more / 255;
-        block[1..start - 1].fill(255);
-        block[start - 1] = (more % 255) as u8;
-    }
-    block[start..][..bytes.len()].copy_from_slice(bytes);
-    start + bytes.len()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::raft_log::packing::fuzz::command;
-
-    #[test]
-    fn literals_of_each_length_are_an_lz4_block() {
-        let bytes = Vec::from_iter((0..SHORT_DELTAS).map(|at| at as u8));
-        for size in 1..=SHORT_DELTAS {
-            let (mut block, mut back) = (vec![0; get_maximum_output_size(size)], vec![0; size]);
-            let length = put_literals(&bytes[..size], &mut block);
-            assert_eq!(
-                lz4_flex::block::decompress_into(&block[..length], &mut back).unwrap(),
-                size
-            );
-            assert_eq!(back, bytes[..size]);
-        }
-    }
 
     #[test]
     fn no_flipped_bit_of_a_sealed_command_is_stored() {
