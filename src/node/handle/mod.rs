@@ -531,7 +531,10 @@ impl Node {
         Ok(Connector::new(None, addresses)
             .secured(config.tls)
             .sharing(&config.address.to_string())
-            .preferring(shared_node::dialer_inside(config.address.to_string(), config.dir.clone()))
+            .preferring(shared_node::dialer_inside(
+                config.address.to_string(),
+                config.dir.clone(),
+            ))
             .expecting(target::follow(&config.dir))
             .pinned(config.options.cluster_id))
     }

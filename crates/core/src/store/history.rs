@@ -336,8 +336,10 @@ mod tests {
 
     /// A client reads the database "read" as of the index `read`.
     fn add_while_read(history: &mut History, name: &[u8], index: u64, cost: usize, limit: Option<u64>, read: u64) {
-        let mut before = Tree::default();
-        before.size = SIZE as u32;
+        let before = Tree {
+            size: SIZE as u32,
+            ..Tree::default()
+        };
         let step = Step {
             index,
             before,

@@ -37,8 +37,8 @@ mod request;
 mod response;
 mod rows;
 mod sessions;
-mod statements;
 mod setup;
+mod statements;
 mod store;
 mod table;
 #[cfg(test)]
@@ -58,8 +58,8 @@ pub use request::{When, encode_empty, encode_failure, encode_metrics, encode_mor
 pub use response::{Response, Role, Update, Writer};
 pub use rows::{End, Rows};
 pub use sessions::{Follower, Process, SESSION_ENDED, SessionInfo, State, host_mark};
-pub use statements::{StatementLine, Subject, Totals};
 pub use setup::{Setup, SharedSetting};
+pub use statements::{StatementLine, Subject, Totals};
 pub use store::StoreReport;
 pub use table::Request;
 pub use value::Value;

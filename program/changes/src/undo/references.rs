@@ -115,7 +115,7 @@ impl Reference {
             let tuples: Vec<String> = batch.iter().map(|key| parameters.tuple(key, live.encoding)).collect();
             let from = self.without_parent(&format!("(VALUES {})", tuples.join(", ")), &columns);
             live.select(&columns, &from, &parameters.0, |key| {
-                *orphans.entry(key).or_default() += 1
+                *orphans.entry(key).or_default() += 1;
             })?;
         }
         Ok(orphans)
