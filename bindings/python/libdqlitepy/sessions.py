@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
+import json
 from typing import NamedTuple
-
-from libdqlitepy._library import parse_json
 
 
 class SessionInfo(NamedTuple):
@@ -36,6 +35,6 @@ class SessionList(NamedTuple):
 
 def parse_sessions(text: str) -> SessionList:
     """Reads the JSON of dqlitepy_client_sessions. A newer library may report more fields."""
-    report = parse_json(text)
+    report = json.loads(text)
     sessions = [SessionInfo(*(session[name] for name in SessionInfo._fields)) for session in report["sessions"]]
     return SessionList(sessions, {member["address"]: member["error"] for member in report["members"] if member["error"]})

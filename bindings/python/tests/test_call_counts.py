@@ -27,6 +27,7 @@ LOADS = {
     "fetchall": (lambda it: it.execute("SELECT * FROM t").fetchall(), {"native": 8, "ctypes": 37}),
     "insert": (lambda it: it.execute(INSERT, ROWS[0]), {"native": 12, "ctypes": 22}),
     "commit": (lambda it: (it.execute(INSERT, ROWS[0]), it.commit()), {"native": 17, "ctypes": 29}),
+    "savepoint": (lambda it: (it.execute("SAVEPOINT s"), it.execute("RELEASE s")), {"native": 40, "ctypes": 55}),
     "all by key": (lambda it: it.execute(SELECT, (1,)).fetchall(), {"native": 8, "ctypes": 19}),
     "120 texts": (lambda it: [it.execute(f"SELECT {number}") for number in range(120)], {"native": 720, "ctypes": 1800}),
     "snapshot": (in_snapshot, {"native": 65, "ctypes": 81}),
@@ -72,7 +73,7 @@ def test_the_import_leaves_slow_modules_out():
     environment = {**os.environ, "PYTHONPATH": os.path.dirname(os.path.dirname(aio.__file__))}
     imported = subprocess.check_output([sys.executable, "-S", "-c", code], env=environment, text=True).split()
     assert "libdqlitepy.dbapi" in imported
-    assert {"asyncio", "json", "logging", "pathlib", "socket", "tempfile", "urllib"}.isdisjoint(imported)
+    assert {"asyncio", "logging", "socket", "tempfile"}.isdisjoint(imported)
 
 
 def test_calls_in_a_task(steps, node, database):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import math
 import os
 import threading
@@ -15,7 +16,7 @@ from typing import NamedTuple, TypeVar
 from libdqlitepy import errors
 from libdqlitepy._binding.closer import Closer
 from libdqlitepy._driver.options import milliseconds
-from libdqlitepy._library import Handle, check, lib, parse_json, text, text_from
+from libdqlitepy._library import Handle, check, lib, text, text_from
 
 POLL_SECONDS = 0.1  # the wait is in Python, where signals, greenlets and tasks can run
 TRANSIENT = (errors.NoLeaderError, errors.RetryError, errors.OutcomeUnknownError)
@@ -142,7 +143,7 @@ class Candidate:
     def _status(self) -> LeaseStatus | None:
         if not self._handle.value:
             raise errors.ProgrammingError("the lease has not connected yet: use it in a with statement first")
-        found = parse_json(text_from(lib.dqlitepy_lease_status, self._handle.value))
+        found = json.loads(text_from(lib.dqlitepy_lease_status, self._handle.value))
         if found["holder"] is None:
             return None
         return LeaseStatus(found["holder"], found["number"], found["expires_in_ms"] / 1000, found["fence"])

@@ -46,7 +46,7 @@ class Spool:
         self._end = end
 
     def _open_file(self) -> None:
-        """Leaves the rows in memory if no folder is writable, as in a read-only container, or if the interpreter is ending."""
+        """Leaves the rows in memory if no folder is writable, or if imports fail, as in a chroot or at the exit."""
         self._room = _MEMORY_BYTES
         with suppress(OSError, ImportError):
             import tempfile  # noqa: PLC0415 (it is slow to import)
