@@ -15,5 +15,5 @@ library = Path(library_file())
 if library.name != _NAMES[0]:
     library = shutil.copyfile(library, Path(CONF["workpath"], _NAMES[0]))
 binaries = [(str(library), "libdqlitepy")]
-if _native.module:
+if _native.module and _native.path:
     binaries.append((_native.path, "libdqlitepy"))
