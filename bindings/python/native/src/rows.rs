@@ -141,10 +141,10 @@ fn head_of(gil: &Gil, rows: u64, with_types: bool) -> Result<std::result::Result
     let (columns, (names, types), mut heading) = (columns as usize, texts.split_at(texts.len() / 2), Vec::new());
     heading.try_reserve(256)?;
     for text in iter::zip(&names[..columns], types).flat_map(|(name, declared)| [*name, *declared]) {
-        // SAFETY: the library has just returned this string.
         let text = if text.is_null() {
             c""
         } else {
+            // SAFETY: the library has just returned this string.
             unsafe { CStr::from_ptr(text) }
         }
         .to_bytes_with_nul();
@@ -179,10 +179,10 @@ fn take_rows(
     let most = (PAGE_VALUES / columns.max(1)).max(1) as u64;
     // SAFETY: the buffer has room for `most` rows.
     let mut call = || unsafe { fetch(rows, buffer.as_mut_ptr(), most, &mut count) };
-    // SAFETY: the closure only calls the library, and no other thread knows the page.
     let code = if is_complete {
         call()
     } else {
+        // SAFETY: the closure only calls the library, and no other thread knows the page.
         unsafe { gil.released(call) }
     };
     if code == ROW {
