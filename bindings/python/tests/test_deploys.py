@@ -1,19 +1,25 @@
 """Several processes run `alembic upgrade head` at once, beside writers (docs/using/migrations.md)."""
 
+import asyncio
 import logging
+import os
 import re
+import signal
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, nullcontext
 
 import pytest
 from alembic import command
 from alembic.config import Config
 from sqlalchemy import create_engine
+from sqlalchemy.exc import OperationalError
+from sqlalchemy.ext.asyncio import create_async_engine
 from support import ROOT, free_address, wait_until
-from support.sharing import Interpreter
+from support.sharing import Interpreter, Raised
 from support.writers import writers
 
 import libdqlitepy
+from libdqlitepy.sqlalchemy import hold_lease
 
 OWN_LEASE, RECIPE = re.findall(r"```py\n(.*?)```", (ROOT / "docs/using/migrations.md").read_text(), re.DOTALL)
 
@@ -165,6 +171,92 @@ def test_a_command_reads_its_version_after_the_lock(config, connection, caplog, 
     with connection.transaction() as tx:  # the command has left no lock behind
         assert tx.execute("SELECT count(*) FROM runs").fetchone() == (runs,)
         assert tx.execute("SELECT * FROM alembic_version").fetchall() == [("r1",)] * runs
+
+
+FREEZES = """
+import contextlib, os, signal
+from alembic import op
+
+def upgrade():
+    with op.get_context().autocommit_block() if {autocommit} else contextlib.nullcontext():
+        op.execute("UPDATE runs SET name = name")
+        if "FREEZES" in os.environ:
+            os.kill(os.getpid(), signal.SIGSTOP)
+        op.execute("INSERT INTO runs VALUES ('once')")
+"""
+CLIENT = """
+import alembic.command, alembic.config, sqlalchemy, sqlalchemy.dialects
+from libdqlitepy._dialect import migrations
+sqlalchemy.dialects.registry.register("libdqlitepy", "libdqlitepy.sqlalchemy", "Dialect")
+migrations._LEASE_SECONDS = 2
+config, engine = alembic.config.Config({ini!r}), sqlalchemy.create_engine({url!r})
+config.attributes["connect"] = engine.{set_up}
+"""
+
+
+@pytest.mark.parametrize(("set_up", "autocommit"), [("connect", True), ("connect", False), ("begin", False)])
+def test_a_frozen_host_is_replaced_and_changes_nothing_afterwards(config, connection, tmp_path, set_up, autocommit):
+    command.upgrade(config, "head")
+    revision = f"revision, down_revision = 'r2', 'r1'\n{FREEZES.format(autocommit=autocommit)}"
+    (tmp_path / "migrations/versions/r2.py").write_text(revision)
+    start = CLIENT.format(ini=str(config.config_file_name), url=str(config.attributes["engine"].url), set_up=set_up)
+    with closing(Interpreter()) as frozen, closing(Interpreter()) as other:
+        frozen(start + "os.environ['FREEZES'] = ''")
+        other(start)
+        frozen.send("alembic.command.upgrade(config, 'head')")
+        os.waitpid(frozen.pid, os.WUNTRACED)
+        try:
+            other("alembic.command.upgrade(config, 'head')")
+        finally:
+            os.kill(frozen.pid, signal.SIGCONT)
+        with pytest.raises(Raised) as raised:
+            frozen.receive()
+        assert connection.execute("SELECT count(*) FROM runs WHERE name = 'once'").fetchone() == (1,)
+        assert "OperationalError" in str(raised.value)
+        frozen("with engine.begin() as c: c.exec_driver_sql('DELETE FROM runs')")  # the pool keeps no fence
+
+
+@pytest.mark.parametrize("end", ["commit", "rollback", "invalidate", "close"])
+def test_the_turn_ends_with_the_programs_own_transaction(config, connection, database, monkeypatch, end):
+    monkeypatch.setattr("libdqlitepy._dialect.migrations._LEASE_SECONDS", 3)
+    engine = config.attributes["engine"]
+    with engine.connect() as own:
+        own.begin()
+        config.attributes["connect"] = lambda: nullcontext(own)
+        command.upgrade(config, "r0")
+        command.upgrade(config, "r1")
+        getattr(own, end)()
+        with connection.hold_lease(f"Alembic's turn in {database}", timeout=60 if end == "invalidate" else 0):
+            assert connection.execute("SELECT count(*) FROM runs").fetchone() == (2 if end == "commit" else 0,)
+    with engine.begin() as own:
+        own.exec_driver_sql("INSERT INTO runs VALUES ('unfenced')")
+
+
+def test_an_asynchronous_transaction_commits_under_the_lease(config, connection, database):
+    def upgrade(own):
+        config.attributes["connect"] = lambda: nullcontext(own)
+        command.upgrade(config, "head")
+
+    async def main():
+        engine = create_async_engine(config.attributes["engine"].url)
+        async with engine.begin() as own:
+            await own.run_sync(upgrade)
+        async with engine.begin() as own:
+            await own.exec_driver_sql("INSERT INTO runs VALUES ('unfenced')")
+        await engine.dispose()
+
+    asyncio.run(main())
+    with connection.hold_lease(f"Alembic's turn in {database}", timeout=0):
+        assert connection.execute("SELECT count(*) FROM runs").fetchone() == (3,)
+
+
+def test_a_fenced_engine_keeps_its_own_fence(config):
+    with hold_lease(config.attributes["engine"], "service") as held:
+        own = held.engine.connect()
+        config.attributes["connect"] = lambda: nullcontext(own)
+        command.upgrade(config, "head")
+    with own, pytest.raises(OperationalError, match="lease"):
+        own.execution_options(isolation_level="AUTOCOMMIT").exec_driver_sql("DELETE FROM runs")
 
 
 def test_commands_that_only_read_wait_for_nothing(config, connection):

@@ -1,7 +1,8 @@
 """Makes Alembic's upgrade, downgrade and stamp take turns across hosts (docs/using/migrations.md).
 
 The write lock alone cannot do that: Alembic reads its version once, and then commits after each revision and inside
-`autocommit_block`. So a command holds a lease until its last revision has run.
+`autocommit_block`. So a command holds a lease until its last revision has committed. The lease fences the command's
+connection. Otherwise a frozen host would keep the write lock, or repeat a revision when it wakes up.
 """
 
 from __future__ import annotations
@@ -10,7 +11,6 @@ import asyncio
 import logging
 import time
 from collections.abc import Callable
-from contextlib import ExitStack
 from functools import wraps
 from typing import Any
 
@@ -20,11 +20,43 @@ from libdqlitepy import errors
 from libdqlitepy._leases.aio_held import AsyncHold
 from libdqlitepy._leases.candidate import POLL_SECONDS
 from libdqlitepy._leases.held import Hold
+from libdqlitepy._library import check, lib
 
 _LEASE_SECONDS = 10
 _REPORT_SECONDS = 30  # also limits the search for a leader
 _SQLITE_BUSY = 5
 _log = logging.getLogger("alembic.libdqlitepy")  # alembic.ini shows the messages below "alembic"
+
+
+class Turn:
+    """One command's lease, with the fence on its connection."""
+
+    def __init__(self, driver: Any, hold: Hold | AsyncHold) -> None:
+        self._driver, self._hold, self._is_fenced = driver, hold, False
+
+    def fence(self) -> None:
+        if not self._driver._handed_out_by:  # a session has one fence, and the program's own must stay
+            check(lib.dqlitepy_session_set_lease(self._driver._open(), self._hold._handle))
+            self._is_fenced = True
+
+    def can_end(self) -> bool:
+        """A fence can change only between transactions."""
+        return not self._driver._session or not (self._driver.in_transaction or self._driver._is_reading())
+
+    def end(self) -> None:
+        try:
+            if self._is_fenced and self._driver._session:
+                check(lib.dqlitepy_session_set_lease(self._driver._session, 0))
+            if isinstance(self._hold, AsyncHold):
+                await_only(self._hold.__aexit__())
+            else:
+                self._hold.__exit__()
+        finally:
+            self.abandon()
+
+    def abandon(self) -> None:
+        """Lets the lease expire. This does not wait, so it works without a greenlet."""
+        self._hold._close()
 
 
 def make_commands_take_turns(module: Any) -> None:
@@ -58,41 +90,49 @@ def _run_in_turn(context: Any, run: Callable[[], None]) -> None:
     if connection.in_transaction:
         run()  # waiting for the lease under the write lock could block the lease's holder for good
         return
-    with ExitStack() as stack:
+    driver = context.connection.connection.driver_connection
+    turn = _wait_for_turn(context, driver)
+    try:
+        if turn:
+            turn.fence()
         # Without the lease, the write lock has to last from the version's query to the first revision's commit.
-        keeps_lock = not _acquire_lease(context, stack) and not connection.autocommit
-        # The last holder of the lease may not have committed yet, if its env.py has a transaction of its own.
+        keeps_lock = not turn and not connection.autocommit
+        # A migration that has no lease may be running.
         _take_write_lock(connection, context.dialect.is_async, foreign_keys=not keeps_lock)
         if not keeps_lock:
             connection.execute("ROLLBACK")
         run()
         if keeps_lock and not context._in_external_transaction and context._transaction is None:
             connection.commit()  # there may have been no revision to run
+    finally:
+        if turn and turn.can_end():
+            turn.end()
+        elif turn:
+            context.dialect._open_turns[driver] = turn  # env.py has a transaction of its own, and commits later
 
 
-def _acquire_lease(context: Any, stack: ExitStack) -> bool:
-    """Returns False if the leader runs go-dqlite, which grants none."""
-    driver = context.connection.connection.driver_connection
+def _wait_for_turn(context: Any, driver: Any) -> Turn | None:
+    """Returns None if the leader runs go-dqlite, which grants no lease."""
     # The URL may name a marker, whose path differs among the hosts.
     _, _, database = context.connection.connection.dbapi_connection.execute("PRAGMA database_list").fetchall()[0]
     name = f"Alembic's turn in {database}".encode()[:255].decode(errors="ignore")
     while True:
-        hold = (AsyncHold if context.dialect.is_async else Hold)(name, _LEASE_SECONDS, None, _REPORT_SECONDS)
-        stack.callback(hold._close)
+        terms = name, _LEASE_SECONDS, None, _REPORT_SECONDS
+        hold = AsyncHold(*terms) if context.dialect.is_async else Hold(*terms)
+        turn = None
         try:
             hold._open(driver._open())
-            if isinstance(hold, AsyncHold):
-                await_only(hold.__aenter__())
-                stack.callback(lambda held: await_only(held.__aexit__()), hold)
-            elif isinstance(hold, Hold):
-                stack.enter_context(hold)
+            turn = Turn(driver, await_only(hold.__aenter__()) if isinstance(hold, AsyncHold) else hold.__enter__())
         except errors.LeaseTakenError:
             _log.info("Waiting for the migration of another process")
         except errors.ProgrammingError as error:
             _log.warning("Only the first revision is protected against other processes, because there is no lease: %s", error)
-            return False
+            return None
         else:
-            return True
+            return turn
+        finally:
+            if not turn:
+                hold._close()
 
 
 def _take_write_lock(connection: Any, is_async: bool, *, foreign_keys: bool) -> None:
