@@ -418,7 +418,9 @@ class Cluster:
         def leads():
             if self.settle(embedded=embedded) is node:
                 return True
-            self.watch("transfer", id=node.id)
+            # A member of the program chooses its id itself.
+            ids = {address: number for number, (address, _) in self.members().items()}
+            self.watch("transfer", id=ids[node.address])
             return False
 
         wait_until(leads, 20, f"{node} leads")
