@@ -150,6 +150,7 @@ def test_a_copy_of_the_configuration_does_not_get_the_store(folder: Folder) -> N
             staging[1].wait_for_log("does not get ready")
             assert "waits for the store" in fails("--timeout", "1", staging.list, "app.db", "PRAGMA user_version = 98", code=3)
             assert metric("store_conflict", http) == 1
+            assert "accepts no clients" in fails("status", "--check", staging.list)
             assert production[1].stop() == 0
             staging[1].stop()
             staging[1].serve(None)
@@ -168,6 +169,7 @@ def test_a_copy_of_the_configuration_does_not_get_the_store(folder: Folder) -> N
             wait_until(lambda: metric("store_conflict", http) == 0, what="the end of the conflict")
             staging[1].wait_for_log(" serves ")
             write_and_wait(staging, folder, 100)
+            assert "accepts no clients" not in run("status", "--check", staging.list).stderr
 
 
 def test_a_restore_has_to_choose_between_two_living_clusters(node: Cluster, folder: Folder, clock: WrongClock) -> None:

@@ -109,7 +109,7 @@ pub fn findings(members: &[Member]) -> Vec<Finding> {
     found.extend(
         hosts
             .iter()
-            .flat_map(|host| [outside(host), backup(host), secret(host)])
+            .flat_map(|host| [outside(host), backup(host), hold(host), secret(host)])
             .flatten(),
     );
     found.extend(hosts.iter().find_map(left_data));
@@ -258,6 +258,14 @@ fn backup((address, note): &Host<'_>) -> Option<Finding> {
         is_fault,
         text: format!("the backup of {address} {state}"),
         remedy,
+    })
+}
+
+fn hold((address, note): &Host<'_>) -> Option<Finding> {
+    note.holds_clients.then(|| Finding {
+        is_fault: true,
+        text: format!("{address} accepts no clients, because it waits for a restore or for the store of its backup"),
+        remedy: "see that host's log, which says whether to wait".to_owned(),
     })
 }
 

@@ -28,6 +28,9 @@ pub struct Note {
     /// Why another file or path of the command would make the next start fail.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) start_problem: Option<String>,
+    /// The node accepts no clients until the cluster is restored, or has the store of its backup.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub holds_clients: bool,
     /// The name of the systemd unit.
     pub unit: Option<String>,
     /// The address to which other members forward SQL over HTTP. ":PORT" means the node's host.

@@ -252,9 +252,10 @@ impl NodeBackup {
     }
 
     /// Waits for the node that this one replaces, and notes the length of the log. Makes clients wait if the cluster may have to
-    /// be restored, or if their writes may reach no backup. The node must not have started.
-    pub(crate) fn before_start(&self, node: &Node, waiting: Waiting<'_>) -> Result<()> {
-        if self.first_start.is_some() || (self.continuation().is_some() && self.is_alone()) {
+    /// be restored, or if their writes may reach no backup. Returns true if they wait. The node must not have started.
+    pub(crate) fn before_start(&self, node: &Node, waiting: Waiting<'_>) -> Result<bool> {
+        let holds_clients = self.first_start.is_some() || (self.continuation().is_some() && self.is_alone());
+        if holds_clients {
             node.hold_clients(CLAIM_DATABASE)?;
         }
         if let Some(limit) = self.wait_for_predecessor {
@@ -271,7 +272,7 @@ impl NodeBackup {
         {
             job.lone_start.get_or_init(|| (Moment::now(), index));
         }
-        Ok(())
+        Ok(holds_clients)
     }
 
     /// Restores a new cluster, then starts the backup. The node must be running. Returns false if `is_stopping` has

@@ -131,10 +131,11 @@ impl<'a> Server<'a> {
             notify(&format!("EXTEND_TIMEOUT_USEC={EXTEND_US}\nSTATUS={reason}"));
             !is_stopping()
         };
-        match self.backup.before_start(&self.node, &waiting) {
+        let holds_clients = match self.backup.before_start(&self.node, &waiting) {
             Err(_) if is_stopping() => return Ok(false),
             waited => waited?,
-        }
+        };
+        self.service.edit_note(|note| note.holds_clients = holds_clients);
         held.take();
         let is_new = !std::path::Path::new(self.directory).join("info.yaml").exists();
         let with_advice = |failure: Failure| match manager::rejoining(&failure, self.directory.as_ref(), &self.address)
@@ -144,6 +145,7 @@ impl<'a> Server<'a> {
         };
         let is_started = start(&self.node, &self.service, is_new).map_err(with_advice)?
             && self.backup.start(&self.node, &is_stopping, self.patience, &waiting)?;
+        self.service.edit_note(|note| note.holds_clients = false);
         self.service.add_note_source(self.backup.note_source());
         Ok(is_started)
     }
