@@ -11,7 +11,7 @@ import time
 from pathlib import Path
 
 import pytest
-from mock_store import MockStore
+from mock_store import MockStore, error
 from stores import KEYS, Folder, Follower, fails, listed, ok, query_backup, rfc3339, sql, write_and_wait
 from support import PROGRAM, free_address, wait_until
 from support.harness import Cluster
@@ -233,6 +233,7 @@ def test_a_store_that_has_lost_one_database_gives_no_service_without_it(node: Cl
     refusal = "has lost all backups of other.db. What to do"
     said = refused_start("new", "--restore-from", folder.name)
     assert refusal in said and refusal in fails("restore", node.list, folder.name, "--yes")
+    assert "`dqlitepy restore --database`" in said
     ok("restore", folder.name, "--database", "app.db", "--output", "copy.db")
     ok("delete", node.list, "other.db", "--yes")
     assert refusal in run("status", "--check", "--backup", folder.name, node.list).stderr
@@ -240,6 +241,48 @@ def test_a_store_that_has_lost_one_database_gives_no_service_without_it(node: Cl
     shutil.rmtree(folder.root / notes)
     with servers(Path("new").resolve(), 1, "--restore-from", folder.name) as new:
         assert sql(new, ROWS) == "row"
+
+
+@pytest.mark.parametrize("evidence", ["stored", "*.end"])
+@pytest.mark.parametrize("follows", [False, True])
+def test_a_restore_expects_no_database_that_the_cluster_lacked_too(node: Cluster, folder: Folder, follows, evidence) -> None:
+    add(node, "row")
+    ok("--create", node.list, "gone.db", "CREATE TABLE t(a)")
+    ok("backup", node.list, folder.name)
+    ok("delete", node.list, "gone.db", "--yes")
+    shutil.rmtree(folder.root / "v2/gone.db")
+    for note in (folder.root / "notes/v2/gone.db").iterdir():
+        if not note.match(evidence):
+            note.unlink()
+    restore = ("restore", node.list, folder.name, "--dry-run")
+    ok("backup", node.list, folder.name, "--database", "app.db")
+    assert "has lost all backups of gone.db" in fails(*restore)
+    if follows:
+        with Follower(node, folder):
+            wait_until(lambda: run(*restore).returncode == 0, 15)
+    else:
+        ok("backup", node.list, folder.name)
+    with new_cluster("new", "--restore-from", folder.name) as new:
+        assert sql(new, ROWS) == "row"
+
+
+def test_a_lone_node_that_got_its_store_late_restarts_without_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    store, denied = "s3://backups/shop", error(403, "AccessDenied")
+    both = ("--restore-from", store, "--backup", store)
+    with MockStore() as mock:
+        for name, value in {**KEYS, "AWS_ENDPOINT_URL": mock.url}.items():
+            monkeypatch.setenv(name, value)
+        ok("backup", "--create", store)
+        mock.override = lambda request: denied if request.method == "PUT" else None
+        with new_cluster("new", *both) as new:
+            assert "could not claim its store yet" in new[1].log()
+            mock.override = lambda _: None
+            add(new, "row")
+            new[1].wait_for_log("stored a full copy of app.db")
+            assert new[1].stop() == 0
+            mock.override = lambda _: denied
+            new[1].serve(None)
+            assert ok("--timeout", "15", new.list, "app.db", ROWS) == "row\n"
 
 
 @pytest.mark.parametrize("left", ["notes", "signs of 0.9", "only the record of the claim"])

@@ -24,6 +24,7 @@ const NO_PAGES: ErrorKind = ErrorKind::Sqlite(12);
 const CORRUPT: Cause = Cause::Library(ErrorKind::Sqlite(11));
 
 /// What the leader says about the whole cluster, in one request however many databases there are.
+#[derive(Clone)]
 pub struct Survey {
     /// The survey reflects every write that was acknowledged before this moment.
     pub asked: Moment,

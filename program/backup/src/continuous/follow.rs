@@ -31,6 +31,7 @@ use crate::ownership::heartbeat::{
 };
 use crate::ownership::twins;
 use crate::variation::keeps;
+use crate::writing::absences;
 use crate::writing::files_first::FILES;
 use crate::writing::job::Job;
 use crate::writing::writer::Origin;
@@ -373,6 +374,11 @@ impl Supervisor {
             let mut names = self.job.databases.clone();
             if names.is_empty() && keeps("deleted_during_restart") {
                 names = catalog::databases(&*self.job.target.store)?;
+                // Many notes must not delay the heartbeat. After a failure, the next search tries again.
+                let (job, survey, stored) = (Arc::clone(&self.job), survey.clone(), names.clone());
+                self.pools
+                    .upkeep
+                    .start(move || absences::note(&job.target, &survey, &stored));
             }
             names.retain(|name| self.job.databases.is_empty() || !may_be_path(name, survey));
             let inherits = !self.has_searched && survey.has_tables();

@@ -82,8 +82,9 @@ pub fn require_all(store: &dyn Store, plan: &Plan) -> Result<()> {
         return Ok(());
     };
     let message = format!(
-        "{} has lost all backups of {}. What to do: bring them back into its folder v2, for example from a mirror. To continue \
-         without a database, remove its notes from the store, such as the folder {}",
+        "{} has lost all backups of {}. What to do: bring them back into its folder v2, for example from a mirror. Or name the \
+         other databases in `dqlitepy restore --database`, which needs no right to change the store. To continue without a \
+         database for good, remove its notes from the store, such as the folder {}",
         store.name(),
         lost.join(", "),
         notes::folder(first)

@@ -97,6 +97,7 @@ pub fn claim(directory: &str, job: &Job, is_alone: bool, patience: Duration, wai
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         note => serde_json::from_slice(&note.map_err(failed)?).ok(),
     };
+    job.pending_note.get_or_init(|| path.clone());
     let look = || -> Result<Standing> {
         let survey = job.source.glance()?;
         let verdict = job.claim_store(survey.cluster)?;
@@ -130,7 +131,7 @@ pub fn claim(directory: &str, job: &Job, is_alone: bool, patience: Duration, wai
             }
         }
         let reason = match standing {
-            Some(Standing::Owner | Standing::Shared) => return fs::remove_file(&path).map_err(failed),
+            Some(Standing::Owner | Standing::Shared) => return Ok(()),
             _ if !is_alone => return Ok(()),
             Some(Standing::Refused) if began.elapsed() >= patience => return Err(Failure::new(REFUSED)),
             Some(Standing::Refused) => REFUSED,

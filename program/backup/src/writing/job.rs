@@ -1,5 +1,7 @@
 //! The settings and the shared state of a backup.
 
+use std::fs;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -52,6 +54,8 @@ pub struct Job {
     /// The stopping process has found the last commits in the store, or has left them to the one that runs the backup.
     pub covered: OnceLock<()>,
     pub files: FilesFirst,
+    /// The file that makes each start of a restored member ask the store. It is removed once the cluster has the store.
+    pub pending_note: OnceLock<PathBuf>,
     claimant: Mutex<Claimant>,
     /// The standing that was last logged, and when.
     logged: Mutex<Option<(Standing, Moment)>>,
@@ -70,6 +74,7 @@ impl Job {
             last_commit: OnceLock::new(),
             covered: OnceLock::new(),
             files: FilesFirst::default(),
+            pending_note: OnceLock::new(),
             claimant: Mutex::default(),
             logged: Mutex::default(),
         }
@@ -86,6 +91,10 @@ impl Job {
             .look(&*self.target.store, &*self.source, cluster, digest::of_store)?;
         self.metrics.set_conflict(verdict.is_conflict());
         self.metrics.set_left_data(verdict.has_left_data);
+        if let Some(path) = self.pending_note.get().filter(|_| verdict.may_write()) {
+            // After a failure, the next claim tries again.
+            let _ = fs::remove_file(path);
+        }
         Ok(verdict)
     }
 

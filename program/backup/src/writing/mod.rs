@@ -1,5 +1,6 @@
 //! Writes histories and deletes old ones. A single backup needs no more than this.
 
+pub mod absences;
 pub mod ages;
 pub mod files_first;
 pub mod job;

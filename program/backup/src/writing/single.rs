@@ -8,6 +8,7 @@ use std::time::Duration;
 use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_base::terminal::warn;
 
+use super::absences;
 use super::files_first::FILES;
 use super::job::Job;
 use super::retention;
@@ -98,14 +99,18 @@ fn no_databases() -> Failure {
     Failure::new("nothing was stored: the cluster has no databases")
 }
 
-/// Returns the named databases, or else those of the cluster and those of the store, which may have been deleted.
+/// Returns the named databases, or else those of the cluster and those of the store, which may have been deleted. Also notes the
+/// databases that both lack.
 pub fn names(job: &Job, origin: &Origin) -> Result<Vec<String>> {
     if !job.databases.is_empty() {
         return Ok(job.databases.clone());
     }
     let mut names = BTreeSet::new();
     if keeps("deleted_between_backups") {
-        names.extend(catalog::databases(&*job.target.store)?);
+        let stored = catalog::databases(&*job.target.store)?;
+        // A failure must not prevent the copies. The next backup tries again.
+        let _ = absences::note(&job.target, &origin.survey, &stored);
+        names.extend(stored);
     }
     names.extend(origin.survey.databases.iter().flat_map(BTreeMap::keys).cloned());
     Ok(names.into_iter().collect())

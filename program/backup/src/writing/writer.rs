@@ -232,7 +232,7 @@ fn has_unrecorded_deletion(
 }
 
 /// Lets the operator remove the histories of a deleted database. After a failure, a restore asks to remove the notes too.
-fn note_deletion(target: &Target, database: &str) {
+pub(super) fn note_deletion(target: &Target, database: &str) {
     let _ = Note::Deleted.write(&*target.store, database);
     let _ = target.store.delete(&Note::Stored.path(database));
 }
