@@ -86,6 +86,23 @@ def test_an_endless_read_keeps_its_transaction(tmp_path, way, rest):
         assert (first(other, "SELECT count(*) FROM mark"), first(db, "SELECT count(*) FROM own")) == ((6,), (0,))
 
 
+def test_a_stop_spares_the_pending_changes_that_its_read_stores(tmp_path):
+    """With tokendata, a search makes FTS5 store its changes. Small pages prolong that until the stop arrives."""
+    with connected(tmp_path, "process") as (db, other):
+        db.execute("CREATE VIRTUAL TABLE doc USING fts5(body, tokendata=1)")
+        db.execute("INSERT INTO doc (doc, rank) VALUES ('pgsz', 64)")
+        for number in range(12):
+            db.execute("BEGIN")
+            db.execute("INSERT INTO doc VALUES (?)", [" ".join(f"w{it}" for it in range(8000))])
+            # A new text gets a usual first part, behind which the node continues unasked.
+            with closing(db.execute(f"SELECT zeroblob(70000) AS {'a' * number}b UNION ALL SELECT 1 FROM doc('w1')")):
+                for _ in range(10 * number):
+                    first(other, "SELECT 1")
+            db.execute("COMMIT")
+        assert first(other, "SELECT count(*) FROM doc('w1 w7999')") == (12,)
+        other.execute("INSERT INTO doc (doc) VALUES ('integrity-check')")
+
+
 def short_query(client, sql):
     request = bytearray(wire.message(wire.QUERY_SQL, wire.word(0) + wire.text(sql)))
     request[7] = SHORT_FIRST_PART
