@@ -2,6 +2,7 @@
 
 import { checkChoice, checkKeys, DatabaseError, misuse } from "./errors.js";
 import { Answer, type InArgs, type InStatement, type IntMode, Request, type ResultSet, type Row, type Value } from "./format.js";
+import { type Query, refuseBrokenKeys } from "./keys.js";
 import * as library from "./library.js";
 import { closed, type Pool } from "./pool.js";
 
@@ -15,7 +16,7 @@ const BEGINS = {
 
 /**
  * "write" takes the write lock at once, "deferred" at the first write, and "read" never. "migration" is "write" on a session that
- * is closed afterwards: it allows PRAGMAs and temporary tables, and DROP TABLE keeps the rows of other tables.
+ * is closed afterwards: it allows PRAGMAs and temporary tables, runs without foreign keys, and checks them before its commit.
  */
 export type TransactionMode = keyof typeof BEGINS;
 
@@ -79,6 +80,10 @@ class Attempt {
   isClean = false;
   #end?: Promise<void>;
   #forget?: () => void;
+  /** Programs migrate at each start, mostly with nothing to do, and the check reads all child tables under the write lock. */
+  #needsCheck = false;
+  /** The first error of a statement that was still running at the call of `commit`. */
+  #unawaited?: DatabaseError;
 
   constructor(
     private readonly client: Client,
@@ -93,9 +98,9 @@ class Attempt {
 
   async begin(): Promise<void> {
     const { mode, signal } = this.options;
+    // SQLite ignores a migration's own PRAGMA foreign_keys inside the transaction.
+    if (mode === "migration") this.session.switchForeignKeysOff();
     await this.#request(BEGINS[mode], undefined, signal);
-    // SQLite ignores this inside a transaction, so constraints stay checked, but the library then protects child rows.
-    if (mode === "migration") await this.send(RUN, new Request(["PRAGMA foreign_keys = OFF"]));
     signal?.throwIfAborted();
     this.#forget = library.onAbort(signal, () => this.rollback());
   }
@@ -104,16 +109,44 @@ class Attempt {
     this.#checkOpen();
     const { mode, signal } = this.options;
     const either = own && signal ? AbortSignal.any([own, signal]) : (own ?? signal);
-    return await this.#request(mode === "migration" ? how : how | SHARED, request, either);
+    if (mode === "migration" && !(how === RUN && request.beginsWithSelect())) this.#needsCheck = true;
+    try {
+      return await this.#request(mode === "migration" ? how : how | SHARED, request, either);
+    } catch (error) {
+      if (this.hasEnded && error instanceof DatabaseError && !this.losses.has(error)) this.#unawaited ??= error;
+      throw error;
+    }
   }
 
   async commit(): Promise<void> {
     this.#checkOpen();
     // Without the signal, because a cancelled COMMIT has an unknown outcome.
-    const committed = this.#request(library.COMMIT);
+    const commit = () => this.#request(library.COMMIT);
+    const committed = this.#needsCheck ? this.#checkMigration().then(commit) : commit();
     await this.#endWith(committed.catch(() => this.session.request(library.ROLLBACK)));
-    await committed;
+    await committed.catch((error) => {
+      if (this.losses.has(error)) this.#refuseUnawaited();
+      throw error;
+    });
   }
+
+  async #checkMigration(): Promise<void> {
+    const committed: Query = async (sql, ...args) => (await this.client.execute({ sql, args, rowMode: "array" })).rows;
+    await refuseBrokenKeys(this.#query, committed);
+    this.#refuseUnawaited();
+  }
+
+  #refuseUnawaited(): void {
+    if (!this.#unawaited) return;
+    const failure = `a statement has failed after the call of commit (${this.#unawaited.message})`;
+    const message = `the transaction is rolled back, because ${failure}. What to do: await each statement`;
+    throw new DatabaseError(message, "DQLITEPY_TRANSACTION_LOST", library.TRANSACTION_LOST);
+  }
+
+  readonly #query: Query = async (sql, ...args) => {
+    const answer = await this.#request(RUN, new Request([{ sql, args }]), this.options.signal);
+    return new Answer(answer, "auto").result<Value[]>("array").rows;
+  };
 
   /** Never fails: a session that cannot roll back is closed. */
   rollback(): Promise<void> {
@@ -305,4 +338,9 @@ export class Client extends Executor {
       this.calls.release(session, true);
     }
   }
+}
+
+/** @internal */
+export function checkClient(given: unknown): void {
+  if (!(given instanceof Client)) throw new TypeError("the first argument must be the client itself, as in `await open(uri)`");
 }

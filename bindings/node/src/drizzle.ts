@@ -4,7 +4,7 @@ import * as orm from "drizzle-orm";
 import type { BatchItem, BatchResponse } from "drizzle-orm/batch";
 import { type MigrationConfig, readMigrationFiles } from "drizzle-orm/migrator";
 import * as core from "drizzle-orm/sqlite-core";
-import type { Client, Executor, ModeOrOptions } from "./client.js";
+import { type Client, checkClient, type Executor, type ModeOrOptions } from "./client.js";
 import { checkKeys } from "./errors.js";
 import type { InArgs, InStatement, ResultSet, RowMode } from "./format.js";
 
@@ -164,6 +164,7 @@ export function drizzle<S extends Schema = Record<string, never>>(
   client: Client,
   config: Omit<orm.DrizzleConfig<S>, "cache"> = {},
 ): DqlitepyDatabase<S> {
+  checkClient(client);
   checkKeys(config, "schema", "casing", "logger");
   const logger = config.logger === true ? new orm.DefaultLogger() : config.logger || new orm.NoopLogger();
   let schema: Context<S>["schema"];
@@ -180,14 +181,17 @@ export function drizzle<S extends Schema = Record<string, never>>(
 /** Applies drizzle-kit's new migrations in one transaction. Several hosts may call it at once. */
 export async function migrate<S extends Schema>(db: DqlitepyDatabase<S>, config: MigrationConfig): Promise<void> {
   const migrations = readMigrationFiles(config);
-  const table = `"${(config.migrationsTable ?? "__drizzle_migrations").replaceAll('"', '""')}"`;
+  const name = config.migrationsTable ?? "__drizzle_migrations";
+  const table = `"${name.replaceAll('"', '""')}"`;
   await db.$client.runTransaction(async (tx) => {
-    // The table of Drizzle's other drivers, so that a converted database keeps its history.
-    await tx.execute(`CREATE TABLE IF NOT EXISTS ${table} (id SERIAL PRIMARY KEY, hash text NOT NULL, created_at numeric)`);
+    // A migration that only runs SELECT skips the check of the foreign keys.
+    if ((await tx.execute("SELECT 1 FROM sqlite_master WHERE name = ? COLLATE NOCASE", [name])).rows.length === 0) {
+      // The table of Drizzle's other drivers, so that a converted database keeps its history.
+      await tx.execute(`CREATE TABLE ${table} (id SERIAL PRIMARY KEY, hash text NOT NULL, created_at numeric)`);
+    }
     const { rows } = await tx.execute(`SELECT coalesce(max(created_at), -1) AS latest FROM ${table}`);
     for (const { sql, hash, folderMillis } of migrations.filter((it) => it.folderMillis > Number(rows[0]?.latest))) {
-      // drizzle-kit switches foreign keys on after the first rebuilt table, which would make the next DROP TABLE fail.
-      for (const part of sql) await tx.executeMultiple(`PRAGMA foreign_keys = OFF; ${part}`);
+      for (const part of sql) await tx.executeMultiple(part);
       await tx.execute(`INSERT INTO ${table} (hash, created_at) VALUES (?, ?)`, [hash, folderMillis]);
     }
   }, "migration");

@@ -1,4 +1,4 @@
-// The package's public names. Each file imports only later ones of: lifetime, client, pool, library, format, errors.
+// The package's public names. Each file imports only later ones of: lifetime, client, keys, pool, library, format, errors.
 
 export type { CallOptions, Client, Executor, ModeOrOptions, Transaction, TransactionMode, TransactionOptions } from "./client.js";
 export { DatabaseError } from "./errors.js";

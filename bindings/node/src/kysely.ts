@@ -1,7 +1,7 @@
 // The dialect for Kysely.
 
 import * as kysely from "kysely";
-import type { Client, Executor, Transaction } from "./client.js";
+import { type Client, checkClient, type Executor, type Transaction } from "./client.js";
 import { misuse } from "./errors.js";
 import type { InArgs } from "./format.js";
 
@@ -60,7 +60,9 @@ class Adapter extends kysely.SqliteAdapter {
 
 /** Kysely's `destroy` closes the client. All transactions are serializable, which satisfies each isolation level. */
 export class DqlitepyDialect implements kysely.Dialect {
-  constructor(private readonly client: Client) {}
+  constructor(private readonly client: Client) {
+    checkClient(client);
+  }
 
   createDriver(): kysely.Driver {
     const { client } = this;

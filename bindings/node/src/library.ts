@@ -10,6 +10,7 @@ import type { Request } from "./format.js";
 export const [RUN, WHOLE, BEGIN, BEGIN_DEFERRED, BEGIN_READ_ONLY, COMMIT, ROLLBACK] = [0, 1, 2, 3, 4, 5, 6];
 export const [NO_ROWS, SCRIPT, SHARED] = [16, 64, 128];
 export const [TRANSACTION_LOST, INTERRUPTED, SETTINGS_LOST] = [103, 104, 106];
+const FOREIGN_KEYS_OFF = 2;
 const QUEUE_CAPACITY = 2 ** 20;
 // The layout of dqlitepy_completion.
 const [TOKEN, CODE, SQLITE_CODE, MESSAGE, HANDLE, TAIL, COMPLETION_SIZE] = [0, 8, 12, 16, 24, 48, 56];
@@ -26,6 +27,7 @@ const C = {
   request: declare("int dqlitepy_queue_session_request(handle, uint64_t token, handle, int how, void *, uint64_t size)"),
   close: declare("int dqlitepy_queue_session_close(handle queue, uint64_t token, handle session)"),
   closeNow: declare("int dqlitepy_session_close(handle session)"),
+  setForeignKeys: declare("int dqlitepy_session_set_foreign_keys(handle session, int mode)"),
   mayRepeat: declare("int dqlitepy_session_may_repeat(handle, unsigned int attempts, uint64_t ms, _Out_ int *repeat)"),
   shutdown: declare("int dqlitepy_shutdown()"),
   lastError: declare("void *dqlitepy_last_error()"),
@@ -157,6 +159,10 @@ export class Session {
     const done = await submit(send, signal);
     this.hasLostSettings ||= done.code === SETTINGS_LOST;
     return succeeded(done, signal).content as Buffer;
+  }
+
+  switchForeignKeysOff(): void {
+    check(C.setForeignKeys(this.handle, FOREIGN_KEYS_OFF));
   }
 
   mayRepeat(attempts: number, elapsedMs: number): boolean {

@@ -24,6 +24,8 @@ let watchesExit = false;
 
 /** Starts the node that `uri` names (docs/using/open.md), without waiting for other hosts. */
 export async function open(uri: string, options: OpenOptions = {}): Promise<Client> {
+  const misplaced = ["dir", "address", "cluster"].find((key) => Object.hasOwn(options, key));
+  if (misplaced) throw new TypeError(`put ${misplaced} into the URI, as in file:app.db?dir=data&address=127.0.0.1:9001`);
   checkKeys(options, "pragmas", "intMode", "concurrency", "signal");
   const { pragmas = {}, intMode = "auto", concurrency = 16, signal } = options;
   checkChoice("intMode", intMode, ["auto", "bigint"]);

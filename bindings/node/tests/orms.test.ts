@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setImmediate } from "node:timers/promises";
-import { DatabaseError } from "dqlitepy";
+import { type Client, DatabaseError } from "dqlitepy";
 import { drizzle, migrate } from "dqlitepy/drizzle";
 import { DqlitepyDialect, runTransaction } from "dqlitepy/kysely";
 import { eq, relations, sql } from "drizzle-orm";
@@ -101,8 +101,6 @@ test("Drizzle's migrations run once, whole, and keep the children of rebuilt tab
   const config = drizzleFolder([], second);
   await Promise.all([migrate(db, config), migrate(db, config), migrate(db, config)]);
   assert.deepEqual(await column(db.$client, `${COUNTS} UNION ALL SELECT count(*) FROM __drizzle_migrations`), [1, 1, 1, 2]);
-  await migrate(db, drizzleFolder([], [], ["DELETE FROM owner"]));
-  assert.deepEqual(await column(db.$client, COUNTS), [0, 0, 0]);
 });
 
 async function withKysely() {
@@ -172,4 +170,88 @@ test("Kysely's migrations run once, whole, and keep the children of rebuilt tabl
   const outcomes = await Promise.all([run(...steps), run(...steps), run(...steps)]);
   assert.deepEqual(outcomes.map((it) => it.error ?? it.results?.length).sort(), [0, 0, 3]);
   assert.deepEqual(await column(client, COUNTS), [1, 1, 1]);
+});
+
+const MIGRATORS: Record<string, (client: Client, statements: string[]) => Promise<unknown>> = {
+  Drizzle: (client, statements) => migrate(drizzle(client), drizzleFolder(statements)),
+  async Kysely(client, statements) {
+    const up = async (tx: Kysely<unknown>) => {
+      for (const it of statements) await raw.raw(it).execute(tx);
+    };
+    const db = new Kysely({ dialect: new DqlitepyDialect(client) });
+    const { error } = await new Migrator({ db, provider: { getMigrations: async () => ({ first: { up } }) } }).migrateToLatest();
+    if (error) throw error;
+  },
+};
+const BROKEN_KEY = { code: "SQLITE_CONSTRAINT_FOREIGNKEY" };
+
+for (const [name, run] of Object.entries(MIGRATORS)) {
+  test(`${name}'s migrations run no actions of foreign keys`, async () => {
+    const client = await fresh();
+    await client.batch([...TABLES, ...FILL]);
+    await run(client, ["PRAGMA foreign_keys=OFF", "REPLACE INTO owner VALUES (1, 'Bob')", "PRAGMA foreign_keys=ON"]);
+    assert.deepEqual(await column(client, COUNTS), [1, 1, 1]);
+    await client.runTransaction((tx) => tx.execute("DELETE FROM owner"));
+    assert.deepEqual(await column(client, COUNTS), [0, 0, 0]);
+  });
+
+  test(`${name}'s migrations break no foreign keys`, async () => {
+    const client = await fresh();
+    await client.batch([...TABLES, ...FILL]);
+    const renameFirst = [
+      "ALTER TABLE pet RENAME TO old",
+      TABLES[1] as string,
+      "INSERT INTO pet SELECT * FROM old",
+      "DROP TABLE old",
+    ];
+    const withoutRows = rebuild("owner", 0).filter((it) => !it.startsWith("INSERT"));
+    for (const statements of [withoutRows, renameFirst, ["DELETE FROM toy", ...renameFirst], ["DELETE FROM owner"]]) {
+      await assert.rejects(run(client, ["PRAGMA foreign_keys=OFF", ...statements]), BROKEN_KEY);
+      assert.deepEqual(await column(client, COUNTS), [1, 1, 1]);
+    }
+    await run(client, ["PRAGMA legacy_alter_table=ON", ...renameFirst]);
+    await client.execute("INSERT INTO toy VALUES (1)");
+  });
+
+  test(`${name} checks no foreign keys without a new migration`, async (t) => {
+    const client = await fresh({ pragmas: { foreign_keys: false } });
+    await client.batch([...TABLES, "INSERT INTO toy VALUES (7)"]);
+    // The orphan makes each check ask the client for the earlier state.
+    const { mock } = t.mock.method(client, "execute");
+    const checks = () => mock.calls.filter((it) => JSON.stringify(it.arguments).includes("foreign_key_check")).length;
+    await run(client, FILL);
+    assert.equal(checks(), 2);
+    await run(client, FILL);
+    assert.equal(checks(), 2);
+  });
+}
+
+test("a migration tolerates the foreign keys that were broken before it", async () => {
+  const client = await fresh({ pragmas: { foreign_keys: false } });
+  const odd = ["CREATE TABLE mismatch (a REFERENCES pet (tame))", "CREATE TABLE lone (a REFERENCES absent)"];
+  await client.batch([...TABLES, ...FILL, ...odd, "INSERT INTO toy VALUES (7)"]);
+  await client.batch(["ALTER TABLE toy RENAME TO ball", "ALTER TABLE lone RENAME TO alone"], "migration");
+  await assert.rejects(client.batch(["INSERT INTO ball VALUES (8)"], "migration"), { ...BROKEN_KEY, message: /ball/ });
+});
+
+test("the failure of a statement that nobody awaits prevents the commit", async () => {
+  const client = await fresh();
+  await client.batch(TABLES);
+  for (const mode of ["write", "migration"] as const) {
+    const tx = await client.transaction(mode);
+    await tx.execute("INSERT INTO owner VALUES (1, 'Ada')");
+    const late = assert.rejects(tx.execute("INSERT INTO owner VALUES (2, 'Ada')"));
+    await assert.rejects(tx.commit(), { code: "DQLITEPY_TRANSACTION_LOST", message: /UNIQUE.*await each statement/ });
+    await late;
+  }
+  assert.deepEqual(await column(client, COUNTS), [0, 0, 0]);
+});
+
+test("the forms of other drivers are refused at once", async () => {
+  const client = await fresh();
+  for (const wrong of [{ client }, { database: client }, Promise.resolve(client), undefined] as never[]) {
+    assert.throws(() => drizzle(wrong), /TypeError.*await open/);
+    assert.throws(() => new DqlitepyDialect(wrong), /TypeError.*await open/);
+  }
+  await assert.rejects(fresh({ dir: "data" } as never), /TypeError.*into the URI/);
 });

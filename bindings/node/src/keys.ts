@@ -1,0 +1,58 @@
+// Checks the foreign keys after a migration, which runs without them.
+
+import { DatabaseError } from "./errors.js";
+import type { Value } from "./format.js";
+
+export type Query = (sql: string, ...args: Value[]) => Promise<Value[][]>;
+
+/** Counts something for each table. A table that SQLite cannot check has NaN. */
+type Counts = Map<string, number>;
+
+const CHILDREN = `
+  SELECT child.name, sum(reference."table" COLLATE NOCASE NOT IN (SELECT name FROM main.sqlite_master))
+  FROM main.sqlite_master AS child, pragma_foreign_key_list(child.name, 'main') AS reference
+  WHERE child.type = 'table' GROUP BY 1`;
+
+/** Old faults are tolerated. `committed` reads the state before the migration, which lasts while that has the write lock. */
+export async function refuseBrokenKeys(inside: Query, committed: Query): Promise<void> {
+  const after = await faults(inside);
+  if ([...after.parents.values(), ...after.rows.values()].every((count) => !count)) return;
+  const before = await faults(committed);
+  refuseGrowth(
+    before.parents,
+    after.parents,
+    "foreign keys would refer to a missing table",
+    "if it renames the old table first, begin it with PRAGMA legacy_alter_table = ON",
+  );
+  refuseGrowth(
+    before.rows,
+    after.rows,
+    "rows would refer to nothing",
+    "delete the children first, or correct their keys, because actions such as ON DELETE CASCADE do not run in a migration",
+  );
+}
+
+async function faults(query: Query): Promise<{ parents: Counts; rows: Counts }> {
+  const [parents, rows]: [Counts, Counts] = [new Map(), new Map()];
+  // One by one, because a foreign key to a column that is not unique would fail the check of all tables.
+  for (const [table, missing] of (await query(CHILDREN)) as [string, Value][]) {
+    parents.set(table, Number(missing));
+    try {
+      rows.set(table, Number((await query("SELECT count(*) FROM pragma_foreign_key_check(?, 'main')", table))[0]?.[0]));
+    } catch (error) {
+      if (!(error instanceof DatabaseError && error.message.includes("foreign key mismatch"))) throw error;
+      rows.set(table, Number.NaN);
+    }
+  }
+  return { parents, rows };
+}
+
+/** Compares the sums, because tables may have been renamed. */
+function refuseGrowth(before: Counts, after: Counts, fault: string, remedy: string): void {
+  const growth = (table: string) => (after.get(table) ?? 0) - (before.get(table) ?? 0) || 0;
+  const tables = [...new Set([...before.keys(), ...after.keys()])];
+  if (tables.reduce((sum, table) => sum + growth(table), 0) <= 0) return;
+  const names = tables.filter((table) => growth(table) > 0).join(", ");
+  const message = `the migration is rolled back, because in ${names} ${fault}. What to do: ${remedy}`;
+  throw new DatabaseError(message, "SQLITE_CONSTRAINT_FOREIGNKEY", 1019);
+}
