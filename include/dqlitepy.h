@@ -3321,6 +3321,19 @@ int dqlitepy_queue_session_open_uri(dqlitepy_handle queue,
                                     uint64_t token,
                                     const char *uri);
 
+/**
+ * Returns a URI that keeps the present meaning of `uri` when the working directory changes.
+ *
+ * A pool calls this once, because its later sessions would otherwise begin an empty database in another directory.
+ *
+ * @param uri as for dqlitepy_open. Only its syntax is checked
+ * @param uri_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
+ * @note Does not block.
+ * @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_NOMEM
+ * @since 0.10.0
+ */
+int dqlitepy_absolute_uri(const char *uri, char **uri_out);
+
 /* ======== Administration - nodes ======== */
 
 /**

@@ -267,6 +267,7 @@ int dqlitepy_session_cancel(dqlitepy_handle session, uint64_t number);
 int dqlitepy_session_may_repeat(dqlitepy_handle session, unsigned int attempts, uint64_t elapsed_ms, int *repeat_out);
 int dqlitepy_queue_session_request(dqlitepy_handle queue, uint64_t token, dqlitepy_handle session, int how, const void *request, uint64_t size);
 int dqlitepy_queue_session_open_uri(dqlitepy_handle queue, uint64_t token, const char *uri);
+int dqlitepy_absolute_uri(const char *uri, char **uri_out);
 int dqlitepy_node_recover(dqlitepy_handle handle);
 int dqlitepy_node_check_recovery(dqlitepy_handle handle);
 int dqlitepy_node_change_address(dqlitepy_handle handle);

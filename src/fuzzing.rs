@@ -17,6 +17,7 @@ const TARGETS: &[(&str, Target)] = &[
     ("address", address::address),
     ("yaml", crate::node::fuzz::yaml),
     ("sql", crate::db::fuzz::sql),
+    ("request", crate::db::fuzz::request),
     ("door", crate::listener::fuzz::door),
     ("handshake", handshake::handshake),
     ("port", crate::node::fuzz::port),

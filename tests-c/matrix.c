@@ -209,6 +209,7 @@ static const struct callee {
 	CALLEE(queue_statement_exec_batch, "iqUm"),
 	CALLEE(queue_session_run_whole, "iqUeMC"),
 	CALLEE(queue_session_open_uri, "iqUR"),
+	CALLEE(absolute_uri, "iRT"),
 	CALLEE(queue_session_request, "iqUeJQZ"),
 	CALLEE(session_request, "ieUJQZA"),
 	CALLEE(rows_answer, "irUA"),

@@ -6,6 +6,7 @@
 #include <stdint.h>
 #include <stdio.h>
 #include <string.h>
+#include <unistd.h>
 
 #define ENDLESS "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n"
 #define MANY "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 20000) SELECT i FROM n"
@@ -247,13 +248,15 @@ BOTH_WAYS(a_shared_session_keeps_no_state)
 {
 	const char *const refused[] = { "BEGIN", "COMMIT", "ROLLBACK", "SAVEPOINT a", "CREATE TEMP TABLE u(a)", "CREATE TABLE temp.u(a)",
 					"ATTACH ':memory:' AS m", "PRAGMA foreign_keys = OFF", "PRAGMA busy_timeout = 1",
-					"PRAGMA defer_foreign_keys = ON", "SELECT last_insert_rowid()", "INSERT INTO t VALUES (1); BEGIN" };
+					"PRAGMA defer_foreign_keys = ON", "SELECT last_insert_rowid()", "INSERT INTO t VALUES (1); BEGIN",
+					"EXPLAIN PRAGMA foreign_keys = OFF", "explain query plan pragma query_only(1)" };
 	for (size_t i = 0; i < sizeof refused / sizeof *refused; i++) {
 		CHECK_INT(run(RUN | SCRIPT | SHARED, refused[i]), DQLITEPY_MISUSE);
 		CHECK_HAS(done.message, "share this session");
 	}
 	CHECK_INT(count_rows(), 0);
 	CHECK_OK(run(RUN | SCRIPT | SHARED, "PRAGMA user_version = 3; PRAGMA journal_mode = WAL; PRAGMA table_info(t); PRAGMA foreign_keys"));
+	CHECK_OK(run(RUN | SCRIPT | SHARED, "EXPLAIN PRAGMA table_info(t); EXPLAIN QUERY PLAN SELECT a = 1 FROM t"));
 	CHECK_OK(run(WHOLE | SCRIPT | SHARED, "PRAGMA defer_foreign_keys = ON; SAVEPOINT a; INSERT INTO t VALUES (9); SELECT changes()"));
 	CHECK_INT(last_integer(), 1);
 	CHECK_OK(send_as(DQLITEPY_REQUEST_BEGIN));
@@ -301,7 +304,26 @@ BOTH_WAYS(a_text_may_end_with_its_nul)
 	CHECK_INT(last_integer(), 4);
 }
 
+static void a_uri_becomes_absolute(void)
+{
+	const char *const pairs[][2] = { { "a%?#.db", "file:///usr/a%25%3F%23.db?alias=yes" },
+					 { "file:a.db?alias=no&dir=d%26", "file:///usr/a.db?dir=d%26&alias=yes" },
+					 { "file:b%2Fa.db?dir=d", "file:///usr/b%2Fa.db?dir=d" },
+					 { "file://localhost/a.db?dir=d", "file://localhost/a.db?dir=d" },
+					 { "/a?.db", "/a?.db" } };
+	char *found;
+	CHECK(chdir("/usr") == 0);
+	for (size_t i = 0; i < sizeof pairs / sizeof *pairs; i++) {
+		CHECK_OK(dqlitepy_absolute_uri(pairs[i][0], &found));
+		CHECK(strcmp(found, pairs[i][1]) == 0);
+		dqlitepy_free(found);
+	}
+	CHECK_INT(dqlitepy_absolute_uri("file:a.db?alias=maybe", &found), DQLITEPY_INVALID);
+	CHECK_INT(dqlitepy_absolute_uri("file:?dir=d", &found), DQLITEPY_INVALID);
+}
+
 static const struct test tests[] = {
+	{ "a_uri_becomes_absolute", a_uri_becomes_absolute, 0 },
 	{ "names_rows_and_changes", names_rows_and_changes, 0 },
 	{ "values_find_their_parameters", values_find_their_parameters, 0 },
 	{ "a_cut_request_runs_nothing", a_cut_request_runs_nothing, 0 },

@@ -1,5 +1,6 @@
 //! Checks with arbitrary text that splitting SQL into statements loses nothing.
 
+pub(crate) use super::handles::request::fuzz::request;
 use super::sql::{parameters, statements};
 
 pub(crate) fn sql(data: &[u8]) {

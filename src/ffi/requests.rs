@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use crate::db::{Action, Manner, Mode, ResultRows, SharedSession, Wanted};
 use crate::error::{Error, Result};
-use crate::ffi::guard::{check_memory, guard_always_on, guard_on, with};
+use crate::ffi::guard::{check_memory, guard, guard_always_on, guard_on, with};
 use crate::ffi::queue::{complete, submit};
-use crate::ffi::{args, dqlitepy_completion, dqlitepy_handle, object};
-use crate::memory;
+use crate::ffi::{alloc, args, dqlitepy_completion, dqlitepy_handle, object};
 use crate::queue::{Outcome, Work};
+use crate::{memory, open};
 
 /// Action of a request: runs its single entry. Since 0.10.0.
 pub const DQLITEPY_REQUEST_RUN: c_int = 0;
@@ -227,6 +227,29 @@ pub unsafe extern "C" fn dqlitepy_queue_session_open_uri(
         let uri = unsafe { args::text(uri, "uri") }?;
         submit(queue, token, || Ok(Work::OpenUri(memory::copy_text(uri, "a URI")?)))
     })
+}
+
+/// Returns a URI that keeps the present meaning of `uri` when the working directory changes.
+///
+/// A pool calls this once, because its later sessions would otherwise begin an empty database in another directory.
+///
+/// @param uri as for dqlitepy_open. Only its syntax is checked
+/// @param uri_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
+/// @note Does not block.
+/// @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_NOMEM
+/// @since 0.10.0
+///
+/// # Safety
+/// `uri` is NULL or a NUL-terminated string, and `uri_out` is NULL or writable.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_absolute_uri(uri: *const c_char, uri_out: *mut *mut c_char) -> c_int {
+    // SAFETY: the caller's promise.
+    guard(with(unsafe { args::out_text(uri_out, "uri_out") }, |out| {
+        // SAFETY: the caller's promise.
+        let uri = unsafe { args::text(uri, "uri") }?;
+        *out = alloc::handed_over(open::absolute(uri)?.into_bytes())?;
+        Ok(())
+    }))
 }
 
 fn manner(how: c_int) -> Result<Manner> {

@@ -15,6 +15,7 @@ use dqlitepy_session_rules::replay::DEFAULT_LIMIT;
 pub(crate) use nodes::{all_nodes, shut_down};
 use opener::WithoutSqlite;
 use uri::Uri;
+pub(crate) use uri::absolute;
 
 use crate::db::{Session, SharedSession, replay_of_environment};
 use crate::error::{Error, Result};

@@ -1,8 +1,10 @@
 //! Splits the argument of `dqlitepy_open` into a path and keys, by SQLite's rules for URIs.
 
+use std::env;
+use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
-use percent_encoding::percent_decode_str;
+use percent_encoding::{CONTROLS, percent_decode_str, percent_encode};
 
 use crate::error::{Error, Result};
 use crate::node::settings::Value;
@@ -65,6 +67,32 @@ impl Uri {
     pub(super) fn take_switch(&mut self, wanted: &str) -> Result<Option<bool>> {
         self.take(wanted, |it| it.switch())
     }
+}
+
+/// Returns a URI that keeps the present meaning of `text` when the working directory changes.
+pub(crate) fn absolute(text: &str) -> Result<String> {
+    const SPECIAL: &percent_encoding::AsciiSet = &CONTROLS.add(b'%').add(b'?').add(b'#');
+    let mut uri = Uri::parse(text)?;
+    uri.take_switch("alias")?;
+    let (path, query) = match text.strip_prefix("file:") {
+        Some(rest) => rest
+            .split_once('?')
+            .map(|(path, query)| (path.to_owned(), query))
+            .unwrap_or((rest.to_owned(), "")),
+        None => (percent_encode(text.as_bytes(), SPECIAL).to_string(), ""),
+    };
+    if decode(&path, "the path")?.starts_with('/') {
+        return Ok(text.to_owned());
+    }
+    let mut pairs: Vec<_> = query.split('&').filter(|pair| !pair.is_empty()).collect();
+    // `open` refuses a folder that means nothing, and cannot see that a bare name had none.
+    if uri.is_bare {
+        pairs.retain(|pair| !percent_decode_str(pair).take(6).eq(*b"alias="));
+        pairs.push("alias=yes");
+    }
+    let folder = env::current_dir().map_err(|error| Error::invalid(format!("the working directory: {error}")))?;
+    let folder = percent_encode(folder.as_os_str().as_bytes(), SPECIAL);
+    Ok(format!("file://{folder}/{path}?{}", pairs.join("&")))
 }
 
 fn decode(text: &str, name: &str) -> Result<String> {

@@ -77,6 +77,16 @@ impl<'a> Statement<'a> {
         self.taints
     }
 
+    /// Returns true if the statement is an EXPLAIN of a PRAGMA that changes a setting. SQLite applies most of these while it
+    /// compiles them.
+    pub(super) fn explains_setting(&self) -> bool {
+        if self.spare || !self.begins_with("EXPLAIN") {
+            return false;
+        }
+        let mut rest = Tokens::new(self.text).skip_while(|it| it.is("EXPLAIN") || it.is("QUERY") || it.is("PLAN"));
+        rest.next().is_some_and(|it| it.is("PRAGMA")) && pragma::sets_connection(rest)
+    }
+
     /// Returns the parsed PRAGMA if this statement is an emulated one. The client emulates PRAGMAs such as `busy_timeout`, because
     /// the server refuses them.
     pub(super) fn setting(&self) -> Option<Setting> {

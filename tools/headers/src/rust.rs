@@ -46,6 +46,7 @@ const NOT_WRAPPED: &[&str] = &[
     "dqlitepy_session_may_repeat",
     "dqlitepy_queue_session_request",
     "dqlitepy_queue_session_open_uri",
+    "dqlitepy_absolute_uri",
     // Each call returns its Error, which has the same content.
     "dqlitepy_last_error_code",
     "dqlitepy_handle_last_error",

@@ -1,6 +1,8 @@
 //! Runs a driver's request: statements with their values in one buffer, answered by another (docs/reference/requests.md).
 
 mod format;
+#[cfg(any(test, fuzzing))]
+pub(in crate::db) mod fuzz;
 mod parameters;
 
 use std::sync::Arc;
@@ -103,7 +105,10 @@ impl SharedSession {
             let (done, statement) = (done.map_err(|it| explain(it, has_committed))?, bound.sql.get());
             has_committed |= may_change(&statement) && !self.in_transaction().unwrap_or(false);
             if matches!(statement.kind, Sql::Insert | Sql::Change) {
-                changes = (done, statement.kind == Sql::Insert && done.rows_affected > 0);
+                changes.0.rows_affected = done.rows_affected;
+            }
+            if statement.kind == Sql::Insert && done.rows_affected > 0 {
+                changes = (done, true);
             }
         }
         let Some(last) = with_rows else {
@@ -211,6 +216,7 @@ fn check_shared(statement: &Statement<'_>, is_inside: bool, is_first: bool) -> R
             _ if statement.taints_session() && !ends_with_transaction() => SETTING,
             _ => return Ok(()),
         },
+        Sql::Read if statement.explains_setting() => SETTING,
         _ if statement.taints_session() => (
             "makes a temporary object or attaches a database",
             "use an ordinary table",
