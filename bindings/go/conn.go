@@ -16,6 +16,8 @@ const keptBuffer = 64 << 10
 type conn struct {
 	*session
 	buffer []byte
+	// Whether the connector has run statements, which only a new connection gets again.
+	hasSetup bool
 }
 
 var (
@@ -70,7 +72,7 @@ func (c *conn) IsValid() bool { return c.ResetSession(context.Background()) == n
 
 // ResetSession only ends a transaction that was left open, so that PRAGMAs and temporary tables stay.
 func (c *conn) ResetSession(context.Context) error {
-	if c.isDead || (c.inTransaction() && c.rollBack() != nil) {
+	if c.isDead || (c.hasSetup && c.hasLostSettings) || (c.inTransaction() && c.rollBack() != nil) {
 		return driver.ErrBadConn
 	}
 	return nil

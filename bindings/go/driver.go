@@ -34,13 +34,11 @@ type Driver struct{}
 
 // Open returns one connection.
 func (Driver) Open(uri string) (driver.Conn, error) {
-	lifetime.RLock()
-	defer lifetime.RUnlock()
-	opened, err := openSession(uri)
+	once, err := NewConnector(uri)
 	if err != nil {
 		return nil, err
 	}
-	return &conn{session: opened}, nil
+	return once.Connect(context.Background())
 }
 
 // OpenConnector is NewConnector without statements.
@@ -55,6 +53,10 @@ type connector struct {
 // NewConnector starts the node of uri without waiting for other hosts, and returns a connector for sql.OpenDB.
 // Each new connection first runs the statements of setup, such as PRAGMAs.
 func NewConnector(uri string, setup ...string) (driver.Connector, error) {
+	uri, err := absolute(uri)
+	if err != nil {
+		return nil, err
+	}
 	lifetime.RLock()
 	defer lifetime.RUnlock()
 	first, err := openSession(uri)
@@ -72,7 +74,7 @@ func (c *connector) Connect(ctx context.Context) (driver.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	fresh := &conn{session: opened}
+	fresh := &conn{session: opened, hasSetup: len(c.setup) > 0}
 	for _, statement := range c.setup {
 		if _, err := fresh.ExecContext(ctx, statement, nil); err != nil {
 			opened.close()

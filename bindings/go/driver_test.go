@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"reflect"
 	"runtime"
 	"runtime/pprof"
@@ -70,6 +71,35 @@ func TestOpenNamesAWrongKey(t *testing.T) {
 	is(t, err, dqlitepy.ErrInvalid)
 	equal(t, strings.Contains(err.Error(), "_txlock"), true)
 	is(t, errorOf(sql.Open("dqlitepy", uri(t)+"\x00&cluster=127.0.0.1:1")), dqlitepy.ErrInvalid)
+}
+
+func TestNewConnectionsFindTheDatabaseAfterChdir(t *testing.T) {
+	defer os.Chdir(must(os.Getwd()))
+	odd := t.TempDir() + "/odd %41?#ä"
+	must(0, os.Mkdir(odd, 0o700))
+	must(0, os.Chdir(odd))
+	db := openAt(t, "file:app.db?dir=data&address=127.0.0.1:0")
+	must(db.Exec("INSERT INTO t VALUES (1)"))
+	must(os.Stat("data/dqlite-lock"))
+	must(0, os.Chdir(t.TempDir()))
+	db.SetMaxIdleConns(0)
+	equal(t, stored(db), "1")
+}
+
+func TestAScriptKeepsTheIdOfItsLastInsert(t *testing.T) {
+	result := must(open(t).Exec("INSERT INTO t VALUES (1), (2), (3); INSERT OR IGNORE INTO t VALUES (1); DELETE FROM t WHERE a < 3"))
+	equal(t, []int64{must(result.LastInsertId()), must(result.RowsAffected())}, []int64{3, 2})
+}
+
+func TestThePoolKeepsNoConnectionWithoutItsSetup(t *testing.T) {
+	db := open(t, "CREATE TEMP VIEW mine AS SELECT 7")
+	db.SetMaxOpenConns(1)
+	// The interruption ends the connection to the leader.
+	ctx, cancel := context.WithTimeout(background, 200*time.Millisecond)
+	defer cancel()
+	is(t, errorOf(db.ExecContext(ctx, "INSERT INTO t "+numbers+"SELECT count(*) FROM n")), context.DeadlineExceeded)
+	is(t, db.Ping(), dqlitepy.ErrSettingsLost)
+	equal(t, one(db, "SELECT * FROM mine"), int64(7))
 }
 
 func TestErrorsHaveCodes(t *testing.T) {

@@ -17,6 +17,13 @@ static dqlitepy_completion ended(int code, dqlitepy_handle handle) {
 	return done;
 }
 
+static dqlitepy_completion absolute_uri(const char *uri) {
+	char *absolute = NULL;
+	dqlitepy_completion done = ended(dqlitepy_absolute_uri(uri, &absolute), 0);
+	if (done.code == DQLITEPY_OK) done.message = absolute;
+	return done;
+}
+
 static dqlitepy_completion open_session(const char *uri) {
 	dqlitepy_handle session = 0;
 	int code = dqlitepy_open(uri, &session);
@@ -116,12 +123,27 @@ type session struct {
 	number C.uint64_t
 	// Whether the session's node has stopped.
 	isDead bool
+	// Whether the session has lost state, such as a temporary view, with its connection to the leader.
+	hasLostSettings bool
 }
 
-func openSession(uri string) (*session, error) {
+// absolute returns a URI that keeps its meaning after os.Chdir.
+func absolute(uri string) (string, error) {
 	if strings.ContainsRune(uri, 0) {
-		return nil, &Error{Code: ErrInvalid, Message: "the URI contains a NUL"}
+		return "", &Error{Code: ErrInvalid, Message: "the URI contains a NUL"}
 	}
+	text := C.CString(uri)
+	defer C.free(unsafe.Pointer(text))
+	done := C.absolute_uri(text)
+	if done.code != C.DQLITEPY_OK {
+		return "", failure(done)
+	}
+	defer C.dqlitepy_free(unsafe.Pointer(done.message))
+	return C.GoString(done.message), nil
+}
+
+// openSession takes a result of absolute.
+func openSession(uri string) (*session, error) {
 	text := C.CString(uri)
 	defer C.free(unsafe.Pointer(text))
 	done := C.open_session(text)
@@ -205,6 +227,8 @@ func (s *session) failure(ctx context.Context, done C.dqlitepy_completion) *Erro
 		err.cause = ctx.Err()
 	case ErrShutdown, ErrStopped:
 		s.isDead = true
+	case ErrSettingsLost:
+		s.hasLostSettings = true
 	}
 	return err
 }
