@@ -24,6 +24,7 @@ const C = {
   poll: declare("int dqlitepy_queue_poll(handle queue, void *completions, uint64_t max, void *count)"),
   cancel: declare("int dqlitepy_queue_cancel(handle queue, uint64_t token)"),
   open: declare("int dqlitepy_queue_session_open_uri(handle queue, uint64_t token, const char *uri)"),
+  absoluteUri: declare("int dqlitepy_absolute_uri(const char *uri, _Out_ void **absolute)"),
   request: declare("int dqlitepy_queue_session_request(handle, uint64_t token, handle, int how, void *, uint64_t size)"),
   close: declare("int dqlitepy_queue_session_close(handle queue, uint64_t token, handle session)"),
   closeNow: declare("int dqlitepy_session_close(handle session)"),
@@ -75,7 +76,25 @@ function output<T>(call: (...values: unknown[]) => number, ...values: unknown[])
   return out[0] as T;
 }
 
+/** Returns a URI that keeps its meaning after a chdir. */
+export function absoluteUri(uri: string): string {
+  const out = [null];
+  check(C.absoluteUri(uri, out));
+  return takeText(out[0] as unknown as bigint);
+}
+
+/** A terminated worker thread runs no more JavaScript, so Node.js itself must call the functions that close its handles. */
+const hooks = isMainThread
+  ? undefined
+  : {
+      add: koffi.load(null).func("int napi_add_env_cleanup_hook(void *env, void *close, uint64_t handle)"),
+      remove: koffi.load(null).func("int napi_remove_env_cleanup_hook(void *env, void *close, uint64_t handle)"),
+      closeQueue: library.symbol("dqlitepy_queue_close"),
+      closeSession: library.symbol("dqlitepy_session_close"),
+    };
+
 const queue = output<bigint>(C.queueOpen, QUEUE_CAPACITY);
+hooks?.add(koffi.node.env, hooks.closeQueue, queue);
 const pending = new Map<number, (completion: Completion) => void>();
 const [completions, count] = [Buffer.alloc(COMPLETIONS * COMPLETION_SIZE), Buffer.alloc(8)];
 let lastToken = 0;
@@ -148,7 +167,9 @@ export class Session {
   /** Whether a new leader lacks some of the session's PRAGMAs. */
   hasLostSettings = false;
 
-  private constructor(private readonly handle: bigint) {}
+  private constructor(private readonly handle: bigint) {
+    hooks?.add(koffi.node.env, hooks.closeSession, handle);
+  }
 
   static async open(uri: string, signal?: AbortSignal): Promise<Session> {
     return new Session(succeeded(await submit((token) => C.open(queue, token, uri), signal), signal).handle);
@@ -172,6 +193,7 @@ export class Session {
   /** Runs after the session's earlier requests, and rolls back. */
   async close(): Promise<void> {
     succeeded(await submit((token) => C.close(queue, token, this.handle)));
+    hooks?.remove(koffi.node.env, hooks.closeSession, this.handle);
   }
 
   /** Interrupts the session's requests, and blocks. */

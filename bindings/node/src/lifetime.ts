@@ -5,7 +5,7 @@ import { isMainThread } from "node:worker_threads";
 import { type CallOptions, Client } from "./client.js";
 import { checkChoice, checkKeys, misuse } from "./errors.js";
 import { Answer, type InStatement, type IntMode, Request } from "./format.js";
-import { RUN, Session, stopNodes, stopNodesNow } from "./library.js";
+import { absoluteUri, RUN, Session, stopNodes, stopNodesNow } from "./library.js";
 import { Pool } from "./pool.js";
 
 export interface OpenOptions extends CallOptions {
@@ -30,7 +30,8 @@ export async function open(uri: string, options: OpenOptions = {}): Promise<Clie
   const { pragmas = {}, intMode = "auto", concurrency = 16, signal } = options;
   checkChoice("intMode", intMode, ["auto", "bigint"]);
   if (!Number.isInteger(concurrency) || concurrency < 1) throw new RangeError("concurrency must be an integer above 0");
-  const [place, settings] = [absolute(uri), Object.entries(pragmas).map(setting)];
+  if (typeof uri !== "string" || uri.includes("\0")) throw new TypeError("the URI must be a string without NUL");
+  const [place, settings] = [absoluteUri(uri), Object.entries(pragmas).map(setting)];
   if (stopping) throw misuse("shutdown is under way");
   watchExit();
   const connect = (signal?: AbortSignal) => openSession(place, settings, signal);
@@ -58,18 +59,6 @@ export function shutdown(): Promise<void> {
       stopping = undefined;
     });
   return stopping;
-}
-
-/** Sessions open on demand, and after a chdir a relative path would name another directory. */
-function absolute(uri: string): string {
-  if (typeof uri !== "string" || uri.includes("\0")) throw new TypeError("the URI must be a string without NUL");
-  const quote = (text: string) => text.replace(/[%?#]/g, encodeURIComponent);
-  const [path = "", ...rest] = uri.startsWith("file:") ? uri.slice("file:".length).split("?") : [quote(uri)];
-  if (path === "" || /^(\/|%2f)/i.test(path)) return uri;
-  let keys = rest.join("?").split("&");
-  // The library refuses a folder that means nothing, and cannot see that a bare name had none.
-  if (!/\/|%2f/i.test(path)) keys = [...keys.filter((key) => !key.startsWith("alias=")), "alias=yes"];
-  return `file://${quote(process.cwd())}/${path}?${keys.join("&")}`;
 }
 
 function setting([name, value]: [string, unknown]): [name: string, sql: string] {

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { getEventListeners, once } from "node:events";
-import { mkdirSync } from "node:fs";
+import { existsSync, mkdirSync, readdirSync, readlinkSync } from "node:fs";
 import { test } from "node:test";
 import { setImmediate } from "node:timers/promises";
 import { Worker } from "node:worker_threads";
@@ -254,6 +254,33 @@ for (const ending of ["", "process.exit()"]) {
     assert.deepEqual(await stored(db), [2]);
   });
 }
+
+test("a terminated worker thread frees its lock and its queue", async () => {
+  const uri = "file:killed.db?dir=data&address=127.0.0.1:0&busy_timeout_ms=20000";
+  const db = await open(uri);
+  await db.execute("CREATE TABLE t (a)");
+  for (const last of ["", `tx.execute("${ENDLESS}")`]) {
+    const code = `import("${import.meta.resolve("dqlitepy")}").then(async ({ open }) => {
+      globalThis.tx = await (await open("${uri}")).transaction();
+      await tx.execute("INSERT INTO t VALUES (1)");
+      ${last};
+      require("node:worker_threads").parentPort.postMessage("locked");
+      for (;;);
+    })`;
+    const worker = new Worker(code, { eval: true });
+    await once(worker, "message");
+    await worker.terminate();
+    await insert(db, 2);
+  }
+  assert.deepEqual(await stored(db), [2, 2]);
+  const isEvent = (name: string) => existsSync(name) && readlinkSync(name).includes("eventfd");
+  const descriptors = () => readdirSync("/proc/self/fd").filter((it) => isEvent(`/proc/self/fd/${it}`)).length;
+  const before = descriptors();
+  for (let round = 0; round < 3; round++) {
+    await once(new Worker(`import("${import.meta.resolve("dqlitepy")}")`, { eval: true }), "exit");
+  }
+  assert.ok(descriptors() <= before);
+});
 
 test("terminating a busy worker thread leaves the process running", async () => {
   const uri = "file:terminated.db?dir=data&address=127.0.0.1:0";
