@@ -66,10 +66,11 @@ class BlockingCursor(BaseCursor):
                         statement.target = complete(source._ask, target_of(statement))
                     if kind.reads:
                         self._read(statement)
-                    elif kind.counts:
+                    elif kind.lacks_rows:
                         last_id, count = statement.changes
                         source._run_statement(statement, source._calls.change, last_id, count)
-                        self._note_changes(statement, last_id.value, count.value)
+                        if kind.counts:
+                            self._note_changes(statement, last_id.value, count.value)
                     else:
                         self._query(statement)
                 except BaseException as error:
