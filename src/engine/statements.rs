@@ -18,7 +18,7 @@ use libsqlite3_sys as ffi;
 
 use super::{regexp, sql_functions};
 use crate::engine::boundary::{caught, or_default, or_fail_node};
-use crate::statements::admission::{self, Backoff, Facts, Limits, Pace};
+use crate::statements::admission::{self, Backoff, Candidate, Facts, Limits, Pace};
 use crate::statements::authorizer::{self, Action, Verdict};
 use crate::statements::cache::{self, Cache};
 use crate::statements::nested_writes::NestedWrites;
@@ -264,7 +264,11 @@ unsafe extern "C" fn glue_statements_take(
         // SAFETY: the glue passes a text and a place for its end. The cache owns the statements in it.
         unsafe {
             let text = head(sql, cache::LONGEST + 1);
-            let kept = state.cache.take(text, |kept| text_of(*kept).to_bytes() == text);
+            // BEGIN IMMEDIATE locks the databases that it was compiled for, and ATTACH does not expire it.
+            let is_current = || !text::begins_with(text, b"BEGIN") || ffi::sqlite3_db_name(state.conn.raw, 2).is_null();
+            let kept = state
+                .cache
+                .take(text, |kept| text_of(*kept).to_bytes() == text && is_current());
             kept.inspect(|_| *tail = sql.add(text.len())).unwrap_or(ptr::null_mut())
         }
     })
@@ -329,18 +333,14 @@ unsafe extern "C" fn glue_statements_admit(
         // SAFETY: the glue passes a statement of this connection. Its text is not used after it was compiled again.
         unsafe {
             let sql = text_of(stmt).to_bytes();
-            let works_on_rows = text::works_on_rows(text::from_verb(sql));
-            if sql.len() > admission::LARGEST_ROW as usize
-                || !(works_on_rows || admission::is_short_pragma(sql))
-                || state.backoff.skips(sql, is_behind)
-            {
-                return None;
-            }
+            let candidate = Candidate::of(sql).filter(|_| !state.backoff.skips(sql, is_behind))?;
             let facts = state.facts(stmt);
-            let limits = facts.limits(is_unlocked).filter(|_| works_on_rows || !facts.writes)?;
+            let limits = facts.limits(candidate, is_behind, is_unlocked)?;
             // After ANALYZE, and with LIKE, each new parameter may expire the plan.
             match facts.is_expired {
-                true => glue_sqlite_recompile(stmt).then(|| state.facts(stmt).limits(is_unlocked))?,
+                true => {
+                    glue_sqlite_recompile(stmt).then(|| state.facts(stmt).limits(candidate, is_behind, is_unlocked))?
+                }
                 false => Some(limits),
             }
         }

@@ -13,6 +13,9 @@ struct Undo {
     journal_spill: c_int,
     savepoint: c_int,
     had_journal: bool,
+    hidden_tables: usize,
+    hidden_count: c_int,
+    temporary: [u8; 3],
 }
 
 unsafe extern "C" {

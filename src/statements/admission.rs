@@ -2,7 +2,7 @@
 //!
 //! A statement on rows gets an *attempt* if none of its instructions can take long. The attempt is rolled back when it exceeds its
 //! budget, meets a large value or needs the disk. A statement that controls a transaction cannot be rolled back, so it runs only if
-//! its transaction is small.
+//! its transaction is small. The temporary database counts only while it is small and in memory; CREATE and DROP get attempts there too.
 //!
 //! The steps of *search tables* (FTS and R-Tree) and of functions on large values have a less certain cost. Such reads get an attempt
 //! only on their caller's thread and without the loop lock, where they cannot hold up the node.
@@ -58,9 +58,26 @@ const SHORT_PRAGMAS: [&str; 26] = [
     "user_version",
 ];
 
-/// Returns true if the statement is a PRAGMA that may get an attempt, unless it writes.
-pub(crate) fn is_short_pragma(sql: &[u8]) -> bool {
-    text::is_one_of_pragmas(sql, &SHORT_PRAGMAS)
+/// The statements that may get an attempt.
+#[derive(Clone, Copy)]
+pub(crate) enum Candidate {
+    Rows,
+    ShortPragma,
+    Definition,
+}
+
+impl Candidate {
+    pub(crate) fn of(sql: &[u8]) -> Option<Self> {
+        if sql.len() > LARGEST_ROW as usize {
+            None
+        } else if text::works_on_rows(text::from_verb(sql)) {
+            Some(Self::Rows)
+        } else if text::is_one_of_pragmas(sql, &SHORT_PRAGMAS) {
+            Some(Self::ShortPragma)
+        } else {
+            (text::begins_with(sql, b"CREATE") || text::begins_with(sql, b"DROP")).then_some(Self::Definition)
+        }
+    }
 }
 
 /// Describes a compiled statement, including its triggers and views, and its connection.
@@ -73,13 +90,17 @@ pub(crate) struct Facts {
     largest_constant: u32,
     /// The size of the savepoints' journal, or `u32::MAX` if that is a file.
     journal_pages: u32,
-    pub(crate) writes: bool,
+    /// The size of the temporary database, or `u32::MAX` if that has a file or if a database is attached.
+    other_pages: u32,
+    writes: bool,
     pub(crate) is_expired: bool,
     /// It uses an extension's collation, or a virtual table that is no search table. These may not stop, or may ignore a failure.
     uses_foreign_code: bool,
     uses_search_tables: bool,
-    /// It uses a temporary or attached database. These are files, and their commits cannot be taken back.
+    /// It uses a temporary or attached database. These may be files, and their commits cannot be taken back.
     uses_other_databases: bool,
+    /// It is a transaction of its own on the temporary database, returns no rows, and leaves nothing behind if it fails.
+    writes_only_temporary: bool,
     /// Writes and commits involve hooks, other running statements, or the work of a virtual table.
     has_foreign_work: bool,
     /// Such tables may write their pending changes at a savepoint, at a commit, or when they are read.
@@ -132,14 +153,28 @@ impl Facts {
         }
     }
 
-    /// Judges a statement that reads or changes rows. `is_unlocked`: it is a read, and its thread does not hold the loop lock.
-    pub(crate) fn limits(&self, is_unlocked: bool) -> Option<Limits> {
+    /// A write behind others may have to start again after its commit, which only the main database can take back.
+    fn may_use_other_databases(&self, is_behind: bool) -> bool {
+        let is_plain = self.other_pages < MANY_PAGES && !self.uses_search_tables;
+        match self.writes {
+            true => is_plain && self.writes_only_temporary && !is_behind,
+            false => is_plain || !self.has_other_databases,
+        }
+    }
+
+    /// `is_behind`: it would run on top of pending commits. `is_unlocked`: it is a read, and its thread does not hold the loop lock.
+    pub(crate) fn limits(&self, candidate: Candidate, is_behind: bool, is_unlocked: bool) -> Option<Limits> {
         let searches = self.uses_search_tables;
-        let uses_files = self.uses_other_databases && (self.writes || self.has_other_databases);
-        let is_short = self.instructions.saturating_add(self.function_cost) <= HIGHEST_COST.into()
+        let can_start_again = match candidate {
+            Candidate::Rows => true,
+            Candidate::ShortPragma => !self.writes,
+            Candidate::Definition => self.writes_only_temporary,
+        };
+        let is_short = can_start_again
+            && self.instructions.saturating_add(self.function_cost) <= HIGHEST_COST.into()
             && self.largest_constant <= LARGEST_CONSTANT
             && !self.uses_foreign_code
-            && !uses_files
+            && (!self.uses_other_databases || self.may_use_other_databases(is_behind))
             && (!searches || self.may_search())
             && (!self.writes || self.may_write());
         is_short.then_some(Limits {

@@ -1,13 +1,15 @@
 //! Caches compiled statements, so that SQL which a connection sends repeatedly is compiled only once.
 //!
 //! Compiling takes more than half of a short statement's time. SQLite recompiles a cached statement when the schema has changed.
-//! Many PRAGMAs take effect at compile time, so only statements that read or change rows are cached.
+//! Many PRAGMAs take effect at compile time, so only statements that read or change rows or control a transaction are cached.
 
 use super::{hash, text};
 
 /// The maximum length of a cached SQL text, in bytes.
 pub(crate) const LONGEST: usize = 4096;
-const PLACES: usize = 16;
+const ROW_PLACES: usize = 16;
+/// Each transaction verb has a slot of its own, so that savepoints with ever new names displace nothing else.
+const PLACES: usize = ROW_PLACES + text::TRANSACTION_VERBS.len();
 
 pub(crate) struct Cache<S> {
     kept: [Option<S>; PLACES],
@@ -28,7 +30,7 @@ impl<S> Default for Cache<S> {
 impl<S> Cache<S> {
     /// Removes and returns the cached statement for `sql`. `has_text` must check that a cached statement's text equals `sql`.
     pub(crate) fn take(&mut self, sql: &[u8], has_text: impl FnOnce(&S) -> bool) -> Option<S> {
-        self.kept[key(sql)? as usize % PLACES].take_if(|kept| has_text(kept))
+        self.kept[locate(sql)?.0].take_if(|kept| has_text(kept))
     }
 
     /// Returns the cache slot for the statement `sql`, which has finished running. Returns None if `sql` is not cacheable.
@@ -36,8 +38,7 @@ impl<S> Cache<S> {
     /// Only repeated statements are cached. So the result is also None unless the previous statement that mapped to this slot had
     /// the same hash as `sql`.
     pub(crate) fn place_for(&mut self, sql: &[u8]) -> Option<&mut Option<S>> {
-        let key = key(sql)?;
-        let at = key as usize % PLACES;
+        let (at, key) = locate(sql)?;
         (std::mem::replace(&mut self.seen[at], key) == key).then(|| &mut self.kept[at])
     }
 
@@ -47,6 +48,14 @@ impl<S> Cache<S> {
     }
 }
 
-fn key(sql: &[u8]) -> Option<u32> {
-    (sql.len() <= LONGEST && text::works_on_rows(sql)).then(|| hash::exact(sql))
+/// Returns the slot and the hash of a cacheable text.
+fn locate(sql: &[u8]) -> Option<(usize, u32)> {
+    if sql.len() > LONGEST {
+        return None;
+    }
+    if text::works_on_rows(sql) {
+        let key = hash::exact(sql);
+        return Some((key as usize % ROW_PLACES, key));
+    }
+    text::transaction_verb(sql).map(|verb| (ROW_PLACES + verb, hash::exact(sql)))
 }

@@ -77,6 +77,20 @@ fn the_cache_keeps_row_statements_from_their_second_use() {
 }
 
 #[test]
+fn savepoints_with_new_names_displace_nothing_from_the_cache() {
+    let mut cache = Cache::default();
+    let repeated = ["SELECT 1", "BEGIN IMMEDIATE", "COMMIT"].map(str::as_bytes);
+    assert!(repeated.iter().all(|sql| cache.place_for(sql).is_none()));
+    for number in 0..100 {
+        assert!(cache.place_for(format!("SAVEPOINT s{number}").as_bytes()).is_none());
+    }
+    for sql in repeated {
+        *cache.place_for(sql).unwrap() = Some(sql);
+    }
+    assert_eq!(repeated.map(|sql| cache.take(sql, |_| true)), repeated.map(Some));
+}
+
+#[test]
 fn the_authorizer_refuses_what_reaches_beyond_the_database() {
     let pragma = |name, has_argument| judge(Action::Pragma { name, has_argument });
     assert_eq!(pragma(b"Hard_Heap_Limit", true), Verdict::Refused);

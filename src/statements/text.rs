@@ -4,7 +4,7 @@ use dqlitepy_common::sql::{Class, Tokens, content, first};
 use memchr::memchr2_iter;
 
 const ROW_VERBS: [&str; 7] = ["SELECT", "INSERT", "UPDATE", "DELETE", "REPLACE", "WITH", "VALUES"];
-const TRANSACTION_VERBS: [&str; 6] = ["BEGIN", "COMMIT", "END", "ROLLBACK", "SAVEPOINT", "RELEASE"];
+pub(super) const TRANSACTION_VERBS: [&str; 6] = ["BEGIN", "COMMIT", "END", "ROLLBACK", "SAVEPOINT", "RELEASE"];
 
 /// The maximum number of bytes that `works_on_rows` reads.
 pub(crate) const LONGEST_ROW_VERB: usize = "REPLACE".len();
@@ -17,8 +17,12 @@ pub(crate) fn works_on_rows(sql: &[u8]) -> bool {
 
 /// Returns true if the statement begins or ends a transaction or a savepoint.
 pub(crate) fn controls_transaction(sql: &[u8]) -> bool {
-    let sql = from_verb(sql);
-    TRANSACTION_VERBS.iter().any(|verb| has_verb(sql, verb))
+    transaction_verb(from_verb(sql)).is_some()
+}
+
+/// Returns the index of the text's first word in `TRANSACTION_VERBS`. Leading whitespace is not skipped.
+pub(super) fn transaction_verb(sql: &[u8]) -> Option<usize> {
+    TRANSACTION_VERBS.iter().position(|verb| has_verb(sql, verb))
 }
 
 /// Returns true if the statement is a write that returns no value which was in the database before. An INSERT can reach such values

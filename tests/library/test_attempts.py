@@ -11,8 +11,10 @@ from contextlib import ExitStack, closing
 import apsw
 import libdqlitepy as db
 import pytest
+from support import wait_until
 from support.harness import Cluster
 from support.seeds import chosen_seed
+from support.sql_threads import by_pool
 from support.storage import faulty_disk, stored
 
 from .page_files import checkpoint, forget_pages
@@ -114,10 +116,10 @@ class Pair:
     def run(self, sql, **values):
         assert outcome(self.ours, sql, values) == outcome(self.plain, sql, values), (sql, values)
 
-    def step(self):
+    def step(self, statements=STATEMENTS):
         pick = self.dice.choice
         self.run(
-            self.dice.choices(list(STATEMENTS), STATEMENTS.values())[0],
+            self.dice.choices(list(statements), statements.values())[0],
             key=self.dice.randrange(ROWS),
             steps=pick([1, 1, 2000]),
             size=pick([10, 10, 9000, 70_000]),
@@ -239,6 +241,94 @@ def test_a_write_beside_a_temporary_table_sees_the_previous_changes(pair):
     pair.run("UPDATE t SET n = 0 WHERE id < 4")
     pair.run("INSERT INTO log (n) VALUES (changes())")
     pair.check()
+
+
+TEMPORARY = {
+    "CREATE TEMP TABLE own (id INTEGER PRIMARY KEY, n NOT NULL, filling)": 4,
+    "CREATE TEMP TABLE copy AS SELECT id, n FROM t WHERE id < 9": 1,
+    "CREATE TEMP TABLE copy AS SELECT a.id, count(*) AS n FROM t a, t b WHERE b.n < a.n + 0 GROUP BY 1": 0.5,
+    "CREATE TEMP TRIGGER copies AFTER UPDATE ON own BEGIN INSERT INTO copy VALUES (new.id, 2); END": 0.5,
+    "CREATE TEMP TRIGGER fails BEFORE INSERT ON own WHEN new.id % 9 = 0 BEGIN SELECT RAISE(FAIL, 'no'); END": 0.5,
+    "CREATE TEMP TRIGGER notes AFTER DELETE ON own BEGIN INSERT INTO log (n) VALUES (old.n); END": 0.5,
+    "CREATE INDEX temp.of_own ON own (n)": 1,
+    "DROP TABLE own": 1,
+    "DROP TABLE copy": 2,
+    f"INSERT INTO own (n) SELECT {LATE} FROM t WHERE {SOME}": 5,
+    f"INSERT INTO own (n, filling) SELECT n, zeroblob(iif(id = :key + 3, :size, 9)) FROM t WHERE {SOME}": 3,
+    f"INSERT INTO own (n) SELECT nullif(id, :key + 3) + {LATE} FROM t WHERE {SOME}": 2,
+    f"INSERT OR FAIL INTO own (n) SELECT nullif(id, :key + 3) + {LATE} FROM t WHERE {SOME}": 2,
+    f"UPDATE own SET n = n + ({NUMBERS.format('iif(id = 3, :steps, 1)')} SELECT count(*) FROM s)": 3,
+    "UPDATE own SET n = n + 1 RETURNING id, filling": 1,
+    "UPDATE t SET n = n + 1 WHERE id IN (SELECT id FROM own)": 1,
+    "DELETE FROM own": 1,
+    f"SELECT id, own.n, {LATE} FROM own JOIN t USING (id) WHERE id < 9": 2,
+    "BEGIN": 0.5,
+    "COMMIT": 2,
+    "ROLLBACK": 1,
+}
+
+
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 12))])
+def test_temporary_objects_give_the_results_of_sqlite(pair, seed):
+    pair.dice = random.Random(chosen_seed(seed))
+    # A temporary database that has got a file stays on the pool, so each round has a new connection.
+    for _ in range(4):
+        for _ in range(60):
+            pair.step(TEMPORARY)
+            for sql in ("name FROM temp.sqlite_schema", "id, n, length(filling) FROM own", "id, n FROM copy"):
+                pair.run(f"SELECT {sql}")
+        pair.check()
+        pair.plain.execute("DROP TABLE IF EXISTS own; DROP TABLE IF EXISTS copy")
+        pair.ours.close()
+        pair.ours = pair.connect()
+
+
+def test_a_small_temporary_table_needs_no_pool(pair):
+    def report():
+        pair.run("CREATE TEMP TABLE chosen (id)")
+        pair.run("INSERT INTO chosen SELECT id FROM t WHERE id < 20")
+        pair.run("SELECT id, n FROM chosen JOIN t USING (id)")
+        pair.run("DROP TABLE chosen")
+
+    wait_until(lambda: by_pool(report) == 0, 20, "a run without the pool")
+
+
+def test_a_stopped_write_that_outgrows_the_temporary_cache_is_applied_once(pair):
+    pair.run("CREATE TEMP TABLE own (n, filling)")
+    pair.run("INSERT INTO own VALUES (0, 0)")
+    pair.run("PRAGMA temp.cache_size = 1")
+    pair.run(f"INSERT INTO own SELECT {LATE} + id, zeroblob(9000) FROM t WHERE {SOME}", key=1, steps=2000)
+    for sql in ("SELECT n FROM own", "SELECT changes(), total_changes()", "PRAGMA temp.integrity_check"):
+        pair.run(sql)
+
+
+@pytest.mark.long
+def test_definitions_that_are_stopped_in_a_long_temporary_schema_run_again(pair):
+    """CREATE and DROP scan the schema after their first change, which here exceeds the budget."""
+    views = "".join(f"CREATE TEMP VIEW v{number} AS SELECT 1;" for number in range(5600))
+    pair.ours.executescript(f"BEGIN; {views} COMMIT")
+    pair.plain.execute(views)
+    for name in "abc":
+        for sql in (f"CREATE TEMP TABLE {name} (n UNIQUE)", f"INSERT INTO {name} VALUES (1)", f"DROP TABLE {name}"):
+            pair.run(sql)
+            pair.run(f"SELECT n FROM {name}")
+    pair.run("SELECT count(*) FROM temp.sqlite_schema")
+    pair.check()
+
+
+def test_a_temporary_table_with_a_file_is_left_to_the_pool(pair):
+    pair.run("PRAGMA temp.cache_size = 1")
+    for sql in ("BEGIN", "CREATE TEMP TABLE own AS SELECT * FROM t", "COMMIT"):
+        pair.run(sql)
+    assert all(by_pool(lambda: pair.run("SELECT n FROM own WHERE rowid = 1")) for _ in range(10))
+
+
+def test_transaction_statements_are_compiled_once(pair):
+    texts = ["BEGIN IMMEDIATE", "SAVEPOINT s", "RELEASE s", "COMMIT"]
+    for sql in texts * 10:
+        pair.run(sql)
+    runs = dict(pair.ours.execute("SELECT sql, run FROM sqlite_stmt"))
+    assert all(runs.get(sql, 0) >= 9 for sql in texts), runs
 
 
 def add(pair, keys):
