@@ -14,10 +14,12 @@ const keptBuffer = 64 << 10
 
 // No call that runs SQL returns driver.ErrBadConn, because the pool would repeat it. The session itself repeats what is safe.
 type conn struct {
+	// Is nil until the first turn, so that a waiting caller costs the node nothing.
 	*session
-	buffer []byte
-	// Whether the connector has run statements, which only a new connection gets again.
-	hasSetup bool
+	connector *connector
+	buffer    []byte
+	// The queue in which the open transaction has its turn, or nil.
+	transaction *queue
 }
 
 var (
@@ -40,7 +42,49 @@ func (c *conn) run(ctx context.Context, how action, query string, args []driver.
 	if cap(request) <= keptBuffer {
 		c.buffer = request
 	}
-	return c.send(ctx, how, request)
+	if c.transaction != nil {
+		return c.send(ctx, how, request)
+	}
+	line := c.connector.writes
+	if isRead(query) {
+		line = c.connector.reads
+	}
+	if err := c.enter(ctx, line); err != nil {
+		return nil, 0, err
+	}
+	defer line.leave()
+	return c.sendAlone(ctx, how, request)
+}
+
+// enter waits for a turn, and gives the connection its session. After a success the caller must leave the queue.
+func (c *conn) enter(ctx context.Context, line *queue) (err error) {
+	if err = line.enter(ctx); err != nil || c.session != nil {
+		return err
+	}
+	if c.session, err = c.connector.start(ctx); err != nil {
+		line.leave()
+	}
+	return err
+}
+
+// sendAlone leaves no transaction open. A driver cannot tell a sql.Conn from the pool, which would discard the transaction's
+// writes after they have succeeded.
+func (s *session) sendAlone(ctx context.Context, how action, request []byte) ([]byte, rowsHandle, error) {
+	bytes, rest, err := s.send(ctx, how, request)
+	if !s.inTransaction() {
+		return bytes, rest, err
+	}
+	if rest != 0 {
+		_ = s.closeRows(rest) // the rollback undoes whatever this could report
+	}
+	if s.rollBack() != nil {
+		s.isDead = true
+	}
+	if err == nil {
+		err = &Error{Code: ErrMisuse, Message: "the SQL has left a transaction open, which is rolled back. " +
+			"What to do: call Begin or BeginTx, and run the statements on its sql.Tx"}
+	}
+	return nil, 0, err
 }
 
 func (c *conn) ExecContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Result, error) {
@@ -72,19 +116,34 @@ func (c *conn) IsValid() bool { return c.ResetSession(context.Background()) == n
 
 // ResetSession only ends a transaction that was left open, so that PRAGMAs and temporary tables stay.
 func (c *conn) ResetSession(context.Context) error {
-	if c.isDead || (c.hasSetup && c.hasLostSettings) || (c.inTransaction() && c.rollBack() != nil) {
+	if c.session == nil {
+		return nil
+	}
+	// Only a new connection gets the setup again.
+	lacksSetup := c.hasLostSettings && len(c.connector.setup) > 0
+	if c.isDead || lacksSetup || (c.inTransaction() && c.rollBack() != nil) {
 		return driver.ErrBadConn
 	}
 	return nil
 }
 
-func (c *conn) rollBack() error {
-	_, _, err := c.send(context.Background(), actionRollback, nil)
+func (s *session) rollBack() error {
+	_, _, err := s.send(context.Background(), actionRollback, nil)
 	return err
 }
 
+func (c *conn) endTurn() {
+	if c.transaction != nil {
+		c.transaction.leave()
+		c.transaction = nil
+	}
+}
+
 func (c *conn) Close() error {
-	c.close()
+	if c.session != nil {
+		c.close()
+	}
+	c.endTurn()
 	return nil
 }
 
@@ -94,13 +153,21 @@ func (c *conn) BeginTx(ctx context.Context, options driver.TxOptions) (driver.Tx
 	if level := sql.IsolationLevel(options.Isolation); level > sql.LevelSerializable {
 		return nil, &Error{Code: ErrInvalid, Message: fmt.Sprintf("transactions are serializable, and cannot be %v", level)}
 	}
-	how := actionBegin
-	if options.ReadOnly {
-		how = actionReadOnly
+	if c.transaction != nil {
+		return nil, &Error{Code: ErrMisuse, Message: "the connection has a transaction already"}
 	}
-	if _, _, err := c.send(ctx, how, nil); err != nil {
+	how, line := actionBegin, c.connector.writeTransactions
+	if options.ReadOnly {
+		how, line = actionReadOnly, c.connector.readTransactions
+	}
+	if err := c.enter(ctx, line); err != nil {
 		return nil, err
 	}
+	if _, _, err := c.send(ctx, how, nil); err != nil {
+		line.leave()
+		return nil, err
+	}
+	c.transaction = line
 	return tx{c}, nil
 }
 
@@ -108,6 +175,7 @@ type tx struct{ conn *conn }
 
 // Commit takes no context, because an interrupted commit has an unknown outcome.
 func (t tx) Commit() error {
+	defer t.conn.endTurn()
 	_, _, err := t.conn.send(context.Background(), actionCommit, nil)
 	if err != nil {
 		// database/sql regards the transaction as ended. If this fails too, ResetSession discards the connection.
@@ -116,7 +184,10 @@ func (t tx) Commit() error {
 	return err
 }
 
-func (t tx) Rollback() error { return t.conn.rollBack() }
+func (t tx) Rollback() error {
+	defer t.conn.endTurn()
+	return t.conn.rollBack()
+}
 
 // A stmt is only its text, because the session caches prepared statements.
 type stmt struct {

@@ -9,6 +9,8 @@ import (
 	"context"
 	"database/sql"
 	"database/sql/driver"
+	"errors"
+	"strings"
 	"sync"
 )
 
@@ -48,11 +50,34 @@ type connector struct {
 	uri       string
 	setup     []string
 	shutdowns int
+	queues
 }
 
 // NewConnector starts the node of uri without waiting for other hosts, and returns a connector for sql.OpenDB.
 // Each new connection first runs the statements of setup, such as PRAGMAs.
 func NewConnector(uri string, setup ...string) (driver.Connector, error) {
+	made, err := newConnector(uri, setup)
+	if err != nil {
+		return nil, explainName(uri, err)
+	}
+	return made, nil
+}
+
+// explainName replaces the error for a name that only go-sqlite3 accepts.
+func explainName(uri string, err error) error {
+	switch {
+	case !errors.Is(err, ErrInvalid):
+		return err
+	case strings.Contains(uri, ":memory:") || strings.Contains(uri, "mode=memory"):
+		return &Error{Code: ErrInvalid, Message: "a database needs a directory. What to do: in a test, " +
+			"open file:test.db?dir=FOLDER&address=127.0.0.1:0 with a temporary folder"}
+	case strings.Contains(uri, "?") && !strings.HasPrefix(uri, "file:"):
+		return &Error{Code: ErrInvalid, Message: `a name with keys must begin with "file:"`}
+	}
+	return err
+}
+
+func newConnector(uri string, setup []string) (*connector, error) {
 	uri, err := absolute(uri)
 	if err != nil {
 		return nil, err
@@ -64,24 +89,30 @@ func NewConnector(uri string, setup ...string) (driver.Connector, error) {
 		return nil, err
 	}
 	first.close()
-	return &connector{uri, append([]string(nil), setup...), lifetime.shutdowns}, nil
+	return &connector{uri, append([]string(nil), setup...), lifetime.shutdowns, newQueues()}, nil
 }
 
 func (*connector) Driver() driver.Driver { return Driver{} }
 
-func (c *connector) Connect(ctx context.Context) (driver.Conn, error) {
+func (c *connector) Connect(context.Context) (driver.Conn, error) { return &conn{connector: c}, nil }
+
+// start returns a new session that has run the setup.
+func (c *connector) start(ctx context.Context) (*session, error) {
 	opened, err := c.open()
 	if err != nil {
 		return nil, err
 	}
-	fresh := &conn{session: opened, hasSetup: len(c.setup) > 0}
 	for _, statement := range c.setup {
-		if _, err := fresh.ExecContext(ctx, statement, nil); err != nil {
+		request, err := appendEntry(nil, statement, nil)
+		if err == nil {
+			_, _, err = opened.sendAlone(ctx, actionExec, request)
+		}
+		if err != nil {
 			opened.close()
 			return nil, err
 		}
 	}
-	return fresh, nil
+	return opened, nil
 }
 
 func (c *connector) open() (*session, error) {

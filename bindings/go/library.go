@@ -5,6 +5,7 @@ package dqlitepy
 /*
 #cgo pkg-config: dqlitepy
 #include <stdlib.h>
+#include <string.h>
 #include <dqlitepy.h>
 
 // The last error belongs to a thread, and a goroutine may change its thread between two calls.
@@ -53,6 +54,14 @@ static int in_transaction(dqlitepy_handle session) {
 	int inside = 0;
 	dqlitepy_session_in_transaction(session, &inside);
 	return inside;
+}
+
+static int is_read(_GoString_ sql) {
+	char *keyword = NULL;
+	if (dqlitepy_sql_classify(_GoStringPtr(sql), _GoStringLen(sql), &keyword, NULL) != DQLITEPY_OK) return 0;
+	int reads = !strcmp(keyword, "SELECT") || !strcmp(keyword, "VALUES") || !strcmp(keyword, "PRAGMA");
+	dqlitepy_free(keyword);
+	return reads;
 }
 
 static int may_repeat(dqlitepy_handle session, unsigned attempts, uint64_t elapsed_ms) {
@@ -242,6 +251,9 @@ func failure(done C.dqlitepy_completion) *Error {
 		Statement:  int(done.tail),
 	}
 }
+
+// isRead judges by the first statement, which suffices to choose a queue.
+func isRead(query string) bool { return C.is_read(query) != 0 }
 
 func (s *session) inTransaction() bool { return C.in_transaction(s.handle) != 0 }
 

@@ -84,6 +84,10 @@ func RunWhole(ctx context.Context, db *sql.DB, statements ...Statement) ([]Resul
 		if !isOurs {
 			return &Error{Code: ErrMisuse, Message: fmt.Sprintf("RunWhole needs a connection of this driver, not a %T", raw)}
 		}
+		if err := own.enter(ctx, own.connector.writes); err != nil {
+			return err
+		}
+		defer own.connector.writes.leave()
 		all.rest, _, err = own.send(ctx, actionWhole, request)
 		return err
 	})
