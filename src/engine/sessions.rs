@@ -9,19 +9,26 @@ use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::slice;
 
+use dqlitepy_common::sql::content;
 use socket2::SockRef;
 
 use super::boundary::caught;
 use super::visit::millis;
 use super::{Callbacks, sys, write_text};
-use crate::monitoring::{self, Cause, Facts, LONGEST_STATEMENT, LONGEST_SUMMED, Monitor, Texts, Times, Verdict};
+use crate::monitoring::{
+    self, Cause, Facts, LONGEST_STATEMENT, LONGEST_SUMMED, Meaning, Monitor, Texts, Times, Verdict,
+};
 
 type Node<'a> = Option<&'a Callbacks>;
 
-// vendor/glue/sqlite_additions.h documents it.
+// vendor/glue/sqlite_additions.h documents them.
 unsafe extern "C" {
+    fn glue_sqlite_schema_has_name(stmt: *mut c_void, name: *const c_char) -> bool;
     fn glue_sqlite_took_for_string(stmt: *mut c_void, word: *const c_char, size: u32) -> bool;
 }
+
+/// A longer word in double quotes is not looked up in the schema, so that a buffer on the stack suffices.
+const LONGEST_NAME: usize = 127;
 
 type Message = [c_char; sys::GLUE_ERRMSG_SIZE as usize];
 
@@ -138,9 +145,23 @@ extern "C" fn glue_monitor_count_statement(node: Node, times: &Times, writes: bo
 unsafe extern "C" fn glue_monitor_line_of_statement(node: Node, stmt: *mut c_void, sql: *const c_char) -> u64 {
     // SAFETY: the glue passes a C string, and strnlen counts only its bytes.
     let start = unsafe { slice::from_raw_parts(sql.cast(), libc::strnlen(sql, LONGEST_SUMMED + 1)) };
-    // SAFETY: the glue passes a statement, and the word has that many bytes.
-    let is_string = |word: &[u8]| unsafe { glue_sqlite_took_for_string(stmt, word.as_ptr().cast(), word.len() as u32) };
-    with(node, |monitor| monitor.line_of_statement(start, &is_string))
+    let look_up = |token: &[u8]| {
+        let (word, mut name) = (&token[1..token.len() - 1], [0_u8; LONGEST_NAME + 1]);
+        name.iter_mut()
+            .zip(content(token).take(LONGEST_NAME))
+            .for_each(|(place, byte)| *place = byte);
+        // SAFETY: the glue passes a statement, the word has that many bytes, and the name's last byte is 0.
+        unsafe {
+            if glue_sqlite_took_for_string(stmt, word.as_ptr().cast(), word.len() as u32) {
+                Meaning::String
+            } else if word.len() <= LONGEST_NAME && glue_sqlite_schema_has_name(stmt, name.as_ptr().cast()) {
+                Meaning::InSchema
+            } else {
+                Meaning::Unknown
+            }
+        }
+    };
+    with(node, |monitor| monitor.line_of_statement(start, &look_up))
 }
 
 /// Returns the key of the line in the totals for the process of an extension's session.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use dqlitepy_common::sql::Tokens;
 use twox_hash::XxHash3_64;
 
-use super::literals::{IsString, mask};
+use super::literals::{LookUp, mask};
 use crate::wire::{StatementLine, Subject, Totals};
 
 /// The number of bytes of a statement that tell it from others.
@@ -45,19 +45,19 @@ impl Ledger {
 
     /// Returns the key of a statement's line, which it adds if necessary. `sql` may end after `LONGEST_SUMMED` + 1 bytes.
     #[inline]
-    pub(super) fn line_of_statement(&mut self, sql: &[u8], is_string: IsString<'_>) -> Key {
+    pub(super) fn line_of_statement(&mut self, sql: &[u8], look_up: LookUp<'_>) -> Key {
         let exact = XxHash3_64::oneshot(sql);
         let place = exact as usize % RECENT;
         if !matches!(self.recent[place], (hash, 1..) if hash == exact) {
-            self.recent[place] = (exact, self.line_of_unmasked(sql, is_string));
+            self.recent[place] = (exact, self.line_of_unmasked(sql, look_up));
         }
         self.recent[place].1
     }
 
-    fn line_of_unmasked(&mut self, sql: &[u8], is_string: IsString<'_>) -> Key {
+    fn line_of_unmasked(&mut self, sql: &[u8], look_up: LookUp<'_>) -> Key {
         let mut masked = std::mem::take(&mut self.masked);
         let start = &sql[..sql.len().min(LONGEST_SUMMED)];
-        mask(start, start.len() < sql.len(), Some(is_string), &mut masked);
+        mask(start, start.len() < sql.len(), Some(look_up), &mut masked);
         let key = self.line_of(Subject::Statement, &masked);
         self.masked = masked;
         key

@@ -1,12 +1,22 @@
 //! Removes the literals from SQL text, so that it can be logged without leaking data. Many programs write values into the SQL
 //! instead of binding them.
 //!
-//! SQLite takes a word in double quotes for a string if no column has that name. ORMs quote every name in the same way.
+//! SQLite takes a word in double quotes for a string if no column has that name. ORMs quote every name in the same way. SQLite
+//! never looks at some clauses, such as the terms beside `AND 0`, so such a word stays only with a proof that it is a name.
 
-use dqlitepy_common::sql::{Class, Token, Tokens, pieces};
+use dqlitepy_common::sql::{Class, Tokens, pieces};
 
-/// Says whether SQLite's compiler took the text between two double quotes for a string.
-pub(crate) type IsString<'a> = &'a dyn Fn(&[u8]) -> bool;
+/// What SQLite knows about a word in double quotes, after it has compiled the statement.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Meaning {
+    String,
+    /// It is not among the statement's strings, and a table or a column has this name.
+    InSchema,
+    Unknown,
+}
+
+/// Gets a token with both its quotes.
+pub(crate) type LookUp<'a> = &'a dyn Fn(&[u8]) -> Meaning;
 
 const ROW_VERBS: [&str; 7] = ["SELECT", "INSERT", "UPDATE", "DELETE", "REPLACE", "WITH", "VALUES"];
 const SCHEMA_VERBS: [&str; 5] = ["CREATE", "ALTER", "DROP", "ANALYZE", "REINDEX"];
@@ -21,28 +31,28 @@ pub(super) fn without_literals(sql: &str) -> String {
 }
 
 /// Replaces `out` with `sql` on one line, without comments, and with `?` for each string, blob and number. Accepts truncated SQL too.
-///
-/// Where the compiler has not decided, a word in double quotes stays only in a place that must have a name.
-pub(super) fn mask(sql: &[u8], is_cut: bool, is_string: Option<IsString<'_>>, out: &mut String) {
+pub(super) fn mask(sql: &[u8], is_cut: bool, look_up: Option<LookUp<'_>>, out: &mut String) {
     out.clear();
     let verb = Tokens::new(sql).find(|token| token.class != Class::Semicolon);
     let has_verb = |verbs: &[&str]| verb.is_some_and(|verb| verbs.iter().any(|it| verb.is(it)));
     let (works_on_rows, works_on_schema) = (has_verb(&ROW_VERBS), has_verb(&SCHEMA_VERBS));
-    let is_string =
-        is_string.filter(|_| works_on_rows && sql.contains(&b'"') && !has_false_term(sql) && !has_unused_table(sql));
-    // SQLite compiles DO UPDATE only if the conflict is possible.
-    let mut is_in_upsert = false;
     let (mut at, mut before, mut definition) = (0, [&b""[..]; 2], Definition::default());
     for (class, text) in pieces(sql) {
         at += text.len();
         let is_name = || match text {
             // A truncated string can end with a quote too.
             _ if is_cut && at == sql.len() => false,
-            [b'"', word @ .., b'"'] if works_on_rows => match is_string.filter(|_| !is_in_upsert) {
-                Some(is_string) => !is_string(word),
-                None => must_be_name(before, &sql[at..]),
-            },
-            [b'"', .., b'"'] => works_on_schema && definition.has_only_names(),
+            [b'"', .., b'"'] if works_on_rows => {
+                must_be_name(before, &sql[at..])
+                    || look_up.is_some_and(|look_up| match look_up(text) {
+                        Meaning::Unknown => is_name_elsewhere(sql, text),
+                        meaning => meaning == Meaning::InSchema,
+                    })
+            }
+            [b'"', .., b'"'] if works_on_schema => {
+                definition.values.is_none()
+                    || (definition.is_index && look_up.is_some_and(|look_up| look_up(text) == Meaning::InSchema))
+            }
             _ => !text.starts_with(b"\""),
         };
         match class {
@@ -59,9 +69,6 @@ pub(super) fn mask(sql: &[u8], is_cut: bool, is_string: Option<IsString<'_>>, ou
         }
         if class != Class::Blank {
             before = [before[1], text];
-            if is_string.is_some() && is_one_of(text, &["DO", "RETURNING"]) {
-                is_in_upsert = is_one_of(text, &["DO"]);
-            }
             if works_on_schema {
                 definition.pass(class, text);
             }
@@ -80,38 +87,18 @@ fn is_one_of(text: &[u8], words: &[&str]) -> bool {
 /// Returns true if only a name can stand between these two tokens and the rest of a statement.
 fn must_be_name([first, second]: [&[u8]; 2], rest: &[u8]) -> bool {
     let next = Tokens::new(rest).next().map_or(&b""[..], |token| token.text);
-    next == b"."
-        || (next == b"=" && second == b",")
-        || (is_one_of(second, &[".", "FROM", "JOIN", "INTO", "UPDATE", "SET", "AS"])
+    matches!(next, b"." | b"(")
+        || (is_one_of(second, &[".", "FROM", "JOIN", "INTO", "UPDATE", "SET", "AS", "COLLATE"])
             && !is_one_of(first, &["DISTINCT"]))
 }
 
-/// Returns true if WITH defines a table whose name occurs only once. SQLite does not compile its query.
-fn has_unused_table(sql: &[u8]) -> bool {
-    let (mut before, mut has_with) = ([&b""[..]; 2], false);
-    Tokens::new(sql).any(|token| {
-        let [first, second] = before;
-        before = [second, token.text];
-        has_with |= token.is("WITH");
-        let name = match has_with {
-            true if is_one_of(first, &["WITH", "RECURSIVE"]) && !is_one_of(second, &["RECURSIVE"]) => second,
-            true if first == b"," && token.is("AS") && sql[token.end()..].trim_ascii_start().starts_with(b"(") => {
-                second
-            }
-            _ => return false,
-        };
-        Tokens::new(sql).filter(|it| it.text.eq_ignore_ascii_case(name)).count() == 1
-    })
-}
-
-/// Returns true for `IN ()` and for a term `0` or `FALSE`. The parser drops the terms around them before it looks up any name.
-fn has_false_term(sql: &[u8]) -> bool {
+/// Returns true if the word also stands in a place that must have a name, as an alias does.
+fn is_name_elsewhere(sql: &[u8], word: &[u8]) -> bool {
     let mut before = [&b""[..]; 2];
-    Tokens::new(sql).any(|Token { text, .. }| {
-        let [first, second] = before;
-        before = [second, text];
-        (is_one_of(first, &["IN"]) && second == b"(" && text == b")")
-            || (is_one_of(text, &["0", "FALSE"]) && is_one_of(second, &["WHERE", "ON", "HAVING", "AND", "OR"]))
+    Tokens::new(sql).any(|token| {
+        let is_name = token.text == word && must_be_name(before, &sql[token.end()..]);
+        before = [before[1], token.text];
+        is_name
     })
 }
 
@@ -126,19 +113,16 @@ struct Definition {
 }
 
 impl Definition {
-    fn has_only_names(&self) -> bool {
-        self.values.is_none() && !(self.is_index && self.depth > 1)
-    }
-
     fn pass(&mut self, class: Class, text: &[u8]) {
         match class {
+            Class::Open if self.is_index => self.values = Some(0),
             Class::Open => self.depth += 1,
             Class::Close => self.depth = self.depth.saturating_sub(1),
             _ if text == b"," && self.depth == 1 && self.values == Some(1) => self.values = None,
-            // An operator belongs to an expression of an index.
-            Class::Other if text != b"," => self.values = self.values.or(Some(self.depth.min(1))),
             Class::Word if is_one_of(text, &["INDEX"]) => self.is_index = true,
-            Class::Word if is_one_of(text, &VALUE_CLAUSES) => self.values = self.values.or(Some(self.depth.min(1))),
+            Class::Word if is_one_of(text, &VALUE_CLAUSES) => {
+                self.values = Some(self.depth.min(self.values.unwrap_or(1)));
+            }
             _ => {}
         }
     }

@@ -15,6 +15,7 @@ use std::fs;
 
 pub(crate) use facts::{Facts, LONGEST_STATEMENT, Texts, Times};
 pub(crate) use ledger::LONGEST_SUMMED;
+pub(crate) use literals::Meaning;
 pub(crate) use monitor::{Cause, Limits, Monitor, Verdict};
 
 use crate::wire::Process;

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use super::facts::{EMPTY_IDLE, Facts, Texts, Times};
 use super::ledger::{Key, Ledger};
-use super::literals::{IsString, without_literals};
+use super::literals::{LookUp, without_literals};
 use crate::fork;
 use crate::log;
 use crate::metrics::{Families, Histogram, Label};
@@ -160,8 +160,8 @@ impl Monitor {
 
     /// Returns the key of a statement's line in the totals.
     #[inline]
-    pub(crate) fn line_of_statement(&self, sql: &[u8], is_string: IsString<'_>) -> Key {
-        self.ledger.lock().line_of_statement(sql, is_string)
+    pub(crate) fn line_of_statement(&self, sql: &[u8], look_up: LookUp<'_>) -> Key {
+        self.ledger.lock().line_of_statement(sql, look_up)
     }
 
     pub(crate) fn has_line(&self, key: Key) -> bool {

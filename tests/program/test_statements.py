@@ -65,7 +65,7 @@ def test_the_command_and_the_log_name_a_slow_query_a_long_transaction_and_a_hot_
         others += [threads.submit(work, SLOW.format(3_000_000)), threads.submit(work, *(HOT.format(1) for _ in range(200)))]
         for other in others:
             other.result(120)
-        assert run("transfer", cluster.list, "--yes").returncode == 0
+        cluster.make_leader(cluster.followers()[0])
         work(*(HOT.format(2) for _ in range(100)))
 
         lines = totals(cluster.list)
@@ -103,9 +103,16 @@ def test_a_word_in_double_quotes_is_masked_where_it_may_be_a_value(node, db):
         "WITH unused AS (SELECT §) SELECT §",
         "WITH used AS (SELECT §), unused AS (SELECT §) SELECT * FROM used",
         'SELECT "t"."a" FROM "t" WHERE id IN () AND a = §',
+        'SELECT "a" FROM "t" WHERE "a" = § AND (FALSE)',
+        "SELECT FALSE AND §",
+        'SELECT count(ORDER BY §), "count"("a") FROM t WINDOW w AS (ORDER BY §)',
+        "WITH u AS (SELECT § AS u), v(c) AS (SELECT §), w AS (SELECT * FROM v) SELECT NULL",
+        'INSERT INTO t (a) VALUES (§) ON CONFLICT DO UPDATE SET a = iif("a", § = a, §) WHERE "id" > §',
         'CREATE TABLE "u" ("b" DEFAULT §, "c" CHECK (c != §), "d" REFERENCES "t" ("id"))',
         'CREATE INDEX "i" ON "u" ("b", "c", d || §, coalesce(c, §)) WHERE b = §',
+        'CREATE INDEX "j" ON "u" (§ || "b", "c" IS §, "d" || §) WHERE b IN (§, §)',
         'CREATE VIEW "v" AS SELECT §, §',
+        "CREATE VIEW w (begin) AS SELECT max(§, §)",
         'CREATE TRIGGER "g" AFTER INSERT ON "u" BEGIN SELECT (a), §; END',
         'ALTER TABLE "u" ADD COLUMN "e" DEFAULT §',
         "EXPLAIN SELECT §",
@@ -118,7 +125,10 @@ def test_a_word_in_double_quotes_is_masked_where_it_may_be_a_value(node, db):
         db.execute('SELECT "private" FROM nowhere')
     for shift in range(4):
         db.execute(f'SELECT {" " * shift}"private' + '""x' * 1000 + '"').fetchall()
+    db.execute(f'SELECT a FROM t WHERE a = "private" AND {" " * 2000} 0').fetchall()
+    db.execute('SELECT "b", "id" FROM t').fetchall()  # a string that is also a column of another table
     lines = totals(node.address)
+    assert 'SELECT ?, "id" FROM t' in lines
     assert {template.replace("§", "?") for template in templates} | {"SELECT ?..."} <= set(lines)
     assert "vate" not in str(lines)
 
