@@ -257,15 +257,20 @@ def bare_pair(connection):
     connection.commit()
 
 
-def test_a_view_never_shows_the_counters_of_the_local_copy(steady, tmp_path):
+@pytest.mark.parametrize("counter", ["changes()", "last_insert_rowid()"])
+def test_a_view_never_shows_the_counters_of_the_local_copy(steady, tmp_path, counter):
     with db.Node(free_address(), tmp_path / "own", cluster=steady.addresses) as own:
         local = db.connect(own, read_mode="linearizable")
-        local.executescript("CREATE TABLE t (a); CREATE VIEW counted AS SELECT changes()")
+        local.executescript(f"CREATE TABLE t (a); CREATE VIEW counted AS SELECT {counter}")
         wait_until(lambda: stored(local) or own.metrics()[LOCAL_READS]["samples"][0]["value"])
         bare_pair(local)
         assert local.execute("SELECT * FROM counted").fetchall() == [(2,)]
-        with pytest.raises(db.DatabaseError, match="not authorized to use function"):
-            in_snapshot(local, "SELECT * FROM counted")
+        if counter == "changes()":
+            with pytest.raises(db.DatabaseError, match="not authorized to use function"):
+                in_snapshot(local, "SELECT * FROM counted")
+        else:
+            local.execute("BEGIN READ ONLY")
+            assert local.execute("SELECT * FROM counted").fetchall() == [(2,)]
 
 
 def test_a_node_serves_256_clients_that_have_run_a_read_only_transaction(tmp_path):

@@ -324,6 +324,13 @@ impl Session {
     ) -> Attempt<Changes> {
         local_reads::connect(self, deadline).map_err(Failed::NotRun)?;
         self.copy.connection.apply(&self.settings, &mut self.state, deadline)?;
+        // A view may call last_insert_rowid(). Outside transactions the copy refuses that, and the leader answers.
+        if statement.kind == Sql::BeginReadOnly
+            && self.given_rowid.is_none()
+            && let Some(rowid) = self.state.known_rowid()
+        {
+            self.copy.connection.set_rowid(rowid, deadline)?;
+        }
         self.send(statement, call, deadline)
     }
 
