@@ -9,7 +9,7 @@ from alembic.config import Config
 from alembic.migration import MigrationContext
 from alembic.operations import Operations
 from sqlalchemy import create_engine, event, text
-from sqlalchemy.exc import IntegrityError
+from sqlalchemy.exc import IntegrityError, InvalidRequestError
 from sqlalchemy.ext.asyncio import create_async_engine
 
 # Three revisions: tables with rows, a rebuilt table that others refer to (with a change of rows before it), a mistake.
@@ -142,3 +142,38 @@ def test_a_foreign_key_to_a_column_that_is_not_unique(node, connection, database
     connection.execute("DELETE FROM customer")
     with pytest.raises(connection.IntegrityError, match=r"refer to nothing \(2\), in invoice\."):  # others are still checked
         connection.commit()
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("has_proxy", [False, True])
+@pytest.mark.parametrize("table", ["orders", 'My "orders'])
+def test_the_batch_mode_loses_no_trigger(node, connection, database, *, table, has_proxy, is_async):
+    quoted = '"' + table.replace('"', '""') + '"'
+    trigger = f"CREATE TRIGGER fill AFTER INSERT ON {quoted.upper()} BEGIN UPDATE {quoted} SET a = 7; END"
+    connection.executescript(f'CREATE TABLE {quoted} (a INT, old INT); CREATE TABLE "old orders" (a INT, old INT); {trigger}')
+    engine = (create_async_engine if is_async else create_engine)(f"libdqlitepy://{node.address}/{database}")
+
+    def migrate(theirs):
+        drop_column(theirs, "old orders", has_proxy)
+        theirs.commit()
+        before = theirs.execute(text("SELECT sql FROM sqlite_schema")).all()
+        with pytest.raises(InvalidRequestError, match=r"would lose these triggers .*: fill\. What to do: drop them"):
+            drop_column(theirs, table, has_proxy)
+        theirs.rollback()
+        assert theirs.execute(text("SELECT sql FROM sqlite_schema")).all() == before
+        theirs.execute(text("DROP TRIGGER fill"))
+        drop_column(theirs, table, has_proxy)
+        theirs.execute(text(trigger))
+        theirs.commit()
+
+    async def main():
+        async with engine.connect() as theirs:
+            await theirs.run_sync(migrate)
+
+    if is_async:
+        asyncio.run(main())
+    else:
+        with engine.connect() as theirs:
+            migrate(theirs)
+    connection.execute(f"INSERT INTO {quoted} VALUES (1)")
+    assert connection.execute(f"SELECT * FROM {quoted}").fetchall() == [(7,)]
