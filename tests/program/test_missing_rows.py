@@ -10,6 +10,7 @@ import sqlite3
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from datetime import datetime, timezone
 from pathlib import Path
 from typing import Any
 
@@ -207,3 +208,27 @@ def test_no_writer_fails_during_the_copy(node: Cluster, folder: Folder, key: str
         copy = run(*command, "t", "--yes", timeout=300)
     assert (copy.returncode, f"Rows copied: {lost}." in copy.stdout) == (0, True), copy.stderr
     assert sql(node, "SELECT count(*) FROM t") == str(rows + len(done))
+
+
+def test_an_undo_that_also_deletes_rows_names_this_command(node: Cluster, folder: Folder) -> None:
+    accident(node, folder, "CREATE TABLE t(id INTEGER PRIMARY KEY, a); INSERT INTO t VALUES (1, 'old')", "SELECT 1")
+    times = [datetime.now(timezone.utc).isoformat()]
+    for change in ("DELETE FROM t", "INSERT INTO t VALUES (2, 'new')"):
+        sql(node, change)
+        ok("backup", node.list, folder.name)
+        times.append(datetime.now(timezone.utc).isoformat())
+    for end, warns in ((times[1], False), (times[2], True)):
+        done = run("undo", node.list, folder.name, "--from", times[0], "--to", end, "--dry-run")
+        assert (done.returncode, "restore --missing-rows" in done.stderr) == (0, warns), done.stderr
+
+
+def test_a_whole_restore_says_what_it_discards(node: Cluster, folder: Folder) -> None:
+    accident(node, folder, "CREATE TABLE t(a)", "ALTER TABLE t ADD b")
+    assert "discards all later writes and schema changes" in ok("restore", node.list, folder.name, "--dry-run")
+
+
+def test_a_late_time_and_a_renamed_column_are_explained(node: Cluster, folder: Folder) -> None:
+    command = accident(node, folder, "CREATE TABLE t(id INTEGER PRIMARY KEY, a)", "ALTER TABLE t RENAME a TO b")
+    done = run(*command, "t", "--time", datetime.now(timezone.utc).isoformat())
+    assert "name an earlier --time" in done.stderr
+    assert "only renamed gets its default" in done.stdout

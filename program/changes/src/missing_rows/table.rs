@@ -117,7 +117,12 @@ impl Table {
             .filter(|trigger| trigger.table.eq_ignore_ascii_case(name));
         let triggers: Vec<&str> = triggers.map(|trigger| &*trigger.name).collect();
         let notes = [
-            (!dropped.is_empty()).then(|| format!("these columns are gone and not copied: {}", dropped.join(", "))),
+            (!dropped.is_empty()).then(|| {
+                let names = dropped.join(", ");
+                format!(
+                    "these columns are gone and not copied: {names}. A column that was only renamed gets its default"
+                )
+            }),
             (!triggers.is_empty()).then(|| format!("its triggers apply to the copied rows: {}", triggers.join(", "))),
             key.is_empty()
                 .then(|| "it has no primary key, so a row that was updated since counts as missing".to_owned()),

@@ -99,6 +99,9 @@ pub(super) fn undo(options: &Undo) -> Result<()> {
     if !options.json {
         show_plan(&plan, &request)?;
     }
+    if options.saved.is_none() {
+        warn_of_new_rows(&plan);
+    }
     if options.dry_run && plan.ready.total() > 0 {
         warn("Note: only the real run checks constraints and foreign keys.");
     }
@@ -229,6 +232,18 @@ fn figures(plan: &Plan) -> impl Iterator<Item = (&String, [u64; 5])> {
         )
     });
     all.filter(|(_, figures)| *figures != [0; 5])
+}
+
+/// A user who wants deleted rows back may overlook that the period's new rows go.
+fn warn_of_new_rows(plan: &Plan) {
+    let total = |index: usize| figures(plan).map(|(_, figures)| figures[index]).sum::<u64>();
+    let (inserted, deleted) = (total(0), total(2));
+    if inserted > 0 && deleted > 0 {
+        warn(&format!(
+            "Warning: this also deletes the rows that were added in that period ({deleted}), which may be correct ones. To only \
+             bring deleted rows back, use `dqlitepy restore --missing-rows TABLE --time TIME`."
+        ));
+    }
 }
 
 fn show_plan(plan: &Plan, request: &Request) -> Result<()> {

@@ -139,7 +139,10 @@ impl<'a> Destination<'a> {
     pub(super) fn describe(&self, connection: &Connection) -> Result<String> {
         Ok(match self {
             Self::Database { label, .. } if self.has_content(connection)? => {
-                format!("in place of the cluster's {label}, of which a copy is kept in the working directory")
+                format!(
+                    "in place of the cluster's {label}, of which a copy is kept in the working directory. This discards \
+                     all later writes and schema changes"
+                )
             }
             Self::Database { label, .. } => format!("as the new database {label}"),
             Self::NewPath(_, path) => format!(

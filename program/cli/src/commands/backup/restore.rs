@@ -267,6 +267,10 @@ impl Run<'_> {
                 "Warning: without --time the comparison uses the newest backup, which may lack the rows too. What to do: \
                  name a time before the mistake, such as --time \"10 minutes ago\"."
             );
+        } else if outcome.copied() == 0 && outcome.unplaced_rows().next().is_none() {
+            eprintln!(
+                "Note: no row of that time is missing. If the rows were already lost then, name an earlier --time."
+            );
         }
         if !options.dry_run && outcome.copied() > 0 {
             confirm(&format!("This inserts rows into {label}."), options.confirm.yes)?;
