@@ -4,6 +4,7 @@ import json
 import re
 import subprocess
 import threading
+import time
 import urllib.error
 import urllib.request
 from contextlib import closing, contextmanager
@@ -113,6 +114,26 @@ def test_status_serves_the_page_only_if_the_command_line_says_so(tmp_path, monke
             with pytest.raises(urllib.error.HTTPError, match="404"):
                 fetch(page, "/readyz")
             assert "the port is in use" in run("status", cluster.list, "--http", page.rpartition(":")[2]).stderr
+
+
+def test_the_page_of_status_refuses_a_store_that_it_would_ignore(tmp_path):
+    with servers(tmp_path, 1) as cluster:
+        done = run("status", cluster.list, "--backup", tmp_path, "--http", cluster.list)  # a port that is in use
+        assert done.returncode == 2 and "cannot be used with" in done.stderr
+
+
+def test_a_lease_does_not_pass_for_a_folder_of_run(tmp_path):
+    with servers(tmp_path, 1) as cluster, closing(cluster.connect("app.db")) as db:
+        with db.hold_lease("migration"), observing(cluster.list) as page:
+            assert not wait_for_status(page, lambda it: it["databases"]["count"])["databases"]["has_folder"]
+
+
+def test_status_records_the_rates_while_nobody_asks(tmp_path):
+    with servers(tmp_path, 1) as cluster, observing(cluster.list) as page:
+        time.sleep(12)  # a request would add a point itself
+        asked = time.monotonic()
+        oldest = wait_for_status(page, lambda it: it["history"])["history"][0]
+        assert oldest["age_seconds"] > time.monotonic() - asked
 
 
 @pytest.mark.needs("chromium")

@@ -34,7 +34,7 @@ pub struct Status {
     #[arg(long, value_name = "STORE", requires = "check", conflicts_with = "watch")]
     pub backup: Option<String>,
     /// Serve the status page until this command is ended: a port, which listens on loopback only, or an address
-    #[arg(long, value_name = "ADDRESS", conflicts_with_all = ["watch", "check", "json"])]
+    #[arg(long, value_name = "ADDRESS", conflicts_with_all = ["watch", "check", "backup", "json"])]
     pub http: Option<String>,
 }
 

@@ -70,7 +70,7 @@ impl Databases {
             .and_then(|cluster| leader_of(&cluster.survey.members))
             .and_then(Member::databases);
         let mut all = listed.map_or_else(|| own.collect(), <[_]>::to_vec);
-        let has_folder = all.iter().any(Database::is_internal);
+        let has_folder = all.iter().any(|database| database.name == dqlitepy_folder::CATALOG);
         all.retain(|database| !database.is_internal());
         all.sort_by_cached_key(|database| (Reverse(database.bytes), database.label().to_owned()));
         Self {

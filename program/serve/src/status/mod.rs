@@ -34,7 +34,8 @@ use warnings::Warning;
 /// How often the own node's metrics are read, and how often at most any metrics are read while the page is open.
 const SAMPLE: Duration = Duration::from_secs(5);
 const SAMPLE_WATCHED: Duration = Duration::from_millis(1500);
-/// While nobody watches, the other members are asked only after this many readings of the own node.
+/// While nobody watches, a member asks the others only after this many readings of its own node. `status --http` runs
+/// only to watch, so it asks each time.
 const SAMPLES_PER_ROUND: u64 = 6;
 
 const SCRIPT: &str = "text/javascript; charset=utf-8";
@@ -98,7 +99,7 @@ impl StatusPage {
             let mut count = 0;
             while sampled.sample(SAMPLE_WATCHED) {
                 if sampled.can_ask() {
-                    if count % SAMPLES_PER_ROUND == 0 {
+                    if count % SAMPLES_PER_ROUND == 0 || matches!(*sampled.vantage, Vantage::Outside { .. }) {
                         sampled.rates.get();
                     }
                     count += 1;
