@@ -177,3 +177,19 @@ print(os.getpid())
     (line,) = (it for it in lines.values() if it["kind"] == "extension")
     assert line["text"].startswith(f"process {pid} ") and line["calls"] >= 4 and line["held_us"] > 0
     assert "private" not in str(lines)
+
+
+def test_the_table_names_a_transaction_that_still_holds_the_lock(node, db):
+    db.execute("BEGIN IMMEDIATE")
+    db.execute("INSERT INTO t VALUES (1, 0)")
+    with libdqlitepy.Client([node.address]) as client:
+
+        def holders():
+            return [it.id for it in client.sessions().sessions if (it.write_lock_ms or 0) > 1000]
+
+        wait_until(holders, 60)
+        (holder,) = holders()
+    assert re.search(rf'session {holder} .* has held the write lock of "app.db"', run("statements", node.address).stderr)
+    db.execute("COMMIT")
+    notes = run("statements", node.address).stderr
+    assert "has held" not in notes and "whole transactions" in notes

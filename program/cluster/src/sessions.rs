@@ -43,7 +43,7 @@ pub(super) fn connection_to(cluster: &Cluster) -> Result<Connection> {
     connect::connection(&cluster.addresses, &cluster.connect, Connection::LEADER_SECONDS)
 }
 
-fn ask(client: &Client) -> Result<Sessions> {
+pub(super) fn ask(client: &Client) -> Result<Sessions> {
     let _running = Running::client(client);
     Ok(client.sessions()?)
 }
@@ -154,7 +154,7 @@ fn row(session: &Session, paths: &Paths) -> Vec<String> {
     cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned())).into()
 }
 
-fn process(session: &Session) -> Option<String> {
+pub(super) fn process(session: &Session) -> Option<String> {
     let words = [
         session.pid.map(|pid| pid.to_string()),
         session.program.as_deref().map(one_line),
@@ -163,7 +163,7 @@ fn process(session: &Session) -> Option<String> {
     Some(words.into_iter().flatten().collect::<Vec<_>>().join(" ")).filter(|text| !text.is_empty())
 }
 
-fn seconds(time: Duration) -> String {
+pub(super) fn seconds(time: Duration) -> String {
     format!("{:.1} s", time.as_secs_f64())
 }
 

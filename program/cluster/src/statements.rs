@@ -1,6 +1,9 @@
 //! Implements `dqlitepy statements`, which shows the statements that cost a cluster most.
 
+use std::time::Duration;
+
 use clap::Args;
+use dqlitepy::Session;
 use dqlitepy_base::failure::Result;
 use dqlitepy_base::output::for_terminal;
 use dqlitepy_base::report;
@@ -8,11 +11,13 @@ use dqlitepy_base::terminal::Running;
 use dqlitepy_connect::{Cluster, LeaderWatch};
 use serde::Deserialize;
 
-use super::sessions::{connection_to, one_line};
+use super::sessions::{ask, connection_to, one_line, process, seconds};
 
 const SHOWN_LINES: usize = 20;
 /// The characters that the table shows of each end of a long statement. An ORM's queries differ at the end.
 const SHOWN_END: usize = 50;
+/// A busy database has a holder of its write lock at most times, so only a long one is named.
+const LONG_HOLD: Duration = Duration::from_secs(1);
 
 #[derive(Args, Debug)]
 pub struct ListStatements {
@@ -72,6 +77,15 @@ pub fn list(options: &ListStatements) -> Result<i32> {
             0 => {}
             more => eprintln!("--all shows {more} more."),
         }
+        if statements.iter().any(|line| line.held_us > 0) {
+            eprintln!(
+                "\"held\" is the time of whole transactions that began with the statement, which may be few of its calls."
+            );
+        }
+        let _watch = LeaderWatch::start(&connection.addresses);
+        for note in ask(&client)?.sessions.iter().filter_map(open_transaction) {
+            eprintln!("{}", for_terminal(&note));
+        }
     }
     for Member { address, error } in members {
         if let Some(error) = error {
@@ -82,6 +96,20 @@ pub fn list(options: &ListStatements) -> Result<i32> {
         }
     }
     Ok(0)
+}
+
+/// The totals get a transaction's hold only when it ends, so they do not show the one that blocks the writers now.
+fn open_transaction(session: &Session) -> Option<String> {
+    let held = session.write_lock.filter(|held| *held >= LONG_HOLD)?;
+    let process = process(session).map(|it| format!("process {it}, ")).unwrap_or_default();
+    Some(format!(
+        "Warning: session {} ({process}{}) has held the write lock of {:?} for {}, which is not counted yet. See `dqlitepy \
+         sessions CLUSTER`.",
+        session.id,
+        session.peer,
+        session.database.as_deref().unwrap_or_default(),
+        seconds(held),
+    ))
 }
 
 fn row(line: &Line, is_whole: bool) -> Vec<String> {
