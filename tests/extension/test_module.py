@@ -82,12 +82,15 @@ def test_it_never_opens_a_local_file(connect, tmp_path, address):
     assert {it: it.read_bytes() for it in tmp_path.iterdir()} == before
 
 
-def test_attach_opens_a_local_file_only_on_request(path, node, name):
+@pytest.mark.parametrize("is_in_memory", [False, True])
+def test_attach_opens_a_local_file_only_on_request(path, node, name, is_in_memory):
     with closing(standard.connect("local.db")) as local:
         local.execute("CREATE TABLE t AS SELECT 7")
-    db = sqlite3.connect(path)
+    db = sqlite3.connect(":memory:" if is_in_memory else path)
+    # Only a replicated main database can be asked for the cause.
+    message = "unable to open" if is_in_memory else r"not a marker.*file:PATH\?vfs=unix"
     for database in ("local.db", "missing.db", "file:local.db?mode=ro"):
-        with pytest.raises(sqlite3.OperationalError, match=r"not a marker.*file:PATH\?vfs=unix"):
+        with pytest.raises(sqlite3.OperationalError, match=message):
             db.execute("ATTACH ? AS other", [database])
     assert set(os.listdir()) == {path.name, "local.db"}
     db.execute("ATTACH 'file:local.db?vfs=unix' AS local")
@@ -97,8 +100,9 @@ def test_attach_opens_a_local_file_only_on_request(path, node, name):
     assert one(sqlite3.connect(name), "SELECT * FROM t") == 7
 
 
-def test_vacuum_into_writes_a_local_copy(path):
-    db = sqlite3.connect(path)
+@pytest.mark.parametrize("is_in_memory", [False, True])
+def test_vacuum_into_writes_a_local_copy(path, is_in_memory):
+    db = sqlite3.Connection(":memory:" if is_in_memory else path)
     db.executescript("CREATE TABLE t AS SELECT zeroblob(9000000) AS a; VACUUM; /* a backup */ vacuum INTO 'copy.db'")
     with pytest.raises(sqlite3.OperationalError, match="already exists"):
         db.execute("VACUUM INTO 'copy.db'")

@@ -75,6 +75,8 @@ def leave(db):
     [
         sqlite3.Connection.commit,
         leave,
+        lambda db: db.execute("/* done */ commit"),
+        lambda db: db.cursor().execute(";END TRANSACTION"),
         lambda db: db.executescript("SELECT 1"),
         lambda db: setattr(db, "isolation_level", None),
         lambda db: setattr(db, "autocommit", True),
@@ -85,6 +87,59 @@ def test_a_block_cannot_be_committed_in_part(path, other, commit):
         add(tx, 1)
         commit(tx)
     assert values(other) == []
+
+
+@in_each_mode
+@pytest.mark.parametrize("script", ["SELECT 1; COMMIT", "ROLLBACK; INSERT INTO t VALUES (2)"])
+def test_a_script_cannot_end_a_block(path, other, mode, script):
+    db = sqlite3.connect(path, **mode)
+    with pytest.raises(sqlite3.ProgrammingError, match="would commit a part"), db.transaction():
+        add(db, 1)
+        db.executescript(script)
+    assert values(other) == []
+
+
+def fail_inside(db):
+    with pytest.raises(KeyError), db:
+        raise KeyError
+
+
+@in_each_mode
+@pytest.mark.parametrize("roll_back", [sqlite3.Connection.rollback, fail_inside])
+def test_a_block_is_not_committed_after_its_own_rollback(path, other, mode, roll_back):
+    with pytest.raises(sqlite3.OperationalError, match="has ended"), sqlite3.connect(path, **mode).transaction() as tx:
+        add(tx, 1)
+        roll_back(tx)
+    assert values(other) == []
+
+
+@in_each_mode
+def test_executemany_stops_if_its_iterator_has_ended_the_transaction(path, other, mode):
+    def sets(tx):
+        yield [1]
+        with pytest.raises(sqlite3.IntegrityError):
+            tx.execute("INSERT OR ROLLBACK INTO t VALUES (1)")
+        yield [2]
+
+    with pytest.raises(sqlite3.OperationalError, match="has ended"), sqlite3.connect(path, **mode).transaction() as tx:
+        tx.executemany("INSERT INTO t VALUES (?)", sets(tx))
+    assert values(other) == []
+
+
+@pytest.mark.skipif(sys.version_info < (3, 11), reason="needs Python 3.11, for blobopen")
+def test_a_blob_is_written_only_with_its_transaction(path, other):
+    def write(tx, data):
+        with tx.blobopen("files", "data", 1) as blob:
+            blob.write(data)
+
+    other.executescript("CREATE TABLE files AS SELECT zeroblob(1) AS data; INSERT INTO t VALUES (1)")
+    db = sqlite3.connect(path)
+    db.run_transaction(lambda tx: write(tx, b"a"))
+    with pytest.raises(sqlite3.OperationalError, match="has ended"), db.transaction():
+        with pytest.raises(sqlite3.IntegrityError):
+            db.execute("INSERT OR ROLLBACK INTO t VALUES (1)")
+        write(db, b"b")
+    assert one(other, "SELECT data FROM files") == b"a"
 
 
 REST = "WITH n(i) AS (VALUES (2)) INSERT INTO t SELECT i FROM n"
@@ -217,7 +272,7 @@ def test_a_lost_read_is_repeated_unless_the_function_has_committed(leader, commi
     def work(tx):
         calls.append(tx.execute("INSERT INTO log VALUES (1)").rowcount)
         if commits_first:
-            tx.execute("COMMIT")
+            tx.cursor(standard.Cursor).execute("COMMIT")
             tx.cursor(standard.Cursor).execute("BEGIN IMMEDIATE")
         if len(calls) == 1:
             leader.change()

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 from libdqlitepy._binding.causes import add_cause, ask, require_replicated
 from libdqlitepy._binding.extension import register_vfs
 from libdqlitepy.monitoring import _print_warnings
-from libdqlitepy.sqlite3._transactions import Transactions, ended_in_block
+from libdqlitepy.sqlite3._transactions import Transactions
 from libdqlitepy.sqlite3._uri import IN_MEMORY, Name, uri_of
 
 if TYPE_CHECKING:
@@ -33,8 +33,8 @@ class Cursor(sqlite3.Cursor):
 
     def execute(self, sql: str, parameters: Any = (), /) -> Self:
         connection = self.connection
-        if isinstance(connection, Transactions) and connection._depth and not connection.in_transaction:
-            raise ended_in_block()
+        if isinstance(connection, Transactions) and connection._depth:
+            connection._check_statement(sql)
         try:
             _execute(self, sql, parameters)
         except OperationalError as error:
@@ -44,8 +44,10 @@ class Cursor(sqlite3.Cursor):
 
     def executemany(self, sql: str, parameters: Iterable[Any], /) -> Self:
         connection = self.connection
-        if isinstance(connection, Transactions) and connection._depth and not connection.in_transaction:
-            raise ended_in_block()
+        if isinstance(connection, Transactions) and connection._depth:
+            connection._check_statement(sql)
+            if type(parameters) not in (list, tuple):  # an iterator can run statements too
+                parameters = map(connection._while_open, parameters)
         try:
             return super().executemany(sql, parameters)
         except OperationalError as error:
@@ -54,11 +56,8 @@ class Cursor(sqlite3.Cursor):
 
     def executescript(self, script: str, /) -> Self:
         connection = self.connection
-        if isinstance(connection, Transactions) and connection._depth and not connection.in_transaction:
-            raise ended_in_block()
-        # Only in the legacy mode does a script commit first.
-        if isinstance(connection, Transactions) and not isinstance(getattr(connection, "autocommit", None), bool):
-            connection._refuse_in_block("executescript()")
+        if isinstance(connection, Transactions) and connection._depth:
+            connection._check_script(script)
         try:
             super().executescript(script)
         except OperationalError as error:
@@ -84,8 +83,8 @@ class Connection(Transactions):
 
     def execute(self, sql: str, parameters: Any = (), /) -> Cursor:
         cursor = _cursor(self, Cursor)
-        if self._depth and not self.in_transaction:
-            raise ended_in_block()
+        if self._depth:
+            self._check_statement(sql)
         try:
             _execute(cursor, sql, parameters)
         except OperationalError as error:
@@ -109,10 +108,16 @@ class Connection(Transactions):
         self._settled_changes = self.total_changes
 
     def rollback(self) -> None:
+        self._roll_block_back()
         super().rollback()
         self._settled_changes = self.total_changes
 
     if sys.version_info >= (3, 11):
+
+        def blobopen(self, *arguments: Any, **keys: Any) -> sqlite3.Blob:
+            if self._depth:
+                self._while_open(None)
+            return super().blobopen(*arguments, **keys)
 
         def deserialize(self, data: Any, /, *, name: str = "main") -> None:
             if ask(self, '"{}".dqlitepy_database'.format(name.replace('"', '""'))):
@@ -127,6 +132,8 @@ class Connection(Transactions):
     ) -> Literal[False]:
         if kind is None:
             self._refuse_in_block("`with connection`")
+        else:
+            self._roll_block_back()
         try:
             super().__exit__(kind, error, trace)
         except OperationalError as failure:
@@ -161,9 +168,8 @@ def _split(database: Name, arguments: tuple[Any, ...], keys: dict[str, Any]) -> 
         raise TypeError(f"connect() takes each of these arguments once: database, {', '.join(_OPTIONS)}")
     options |= {name: keys.pop(name) for name in (*_OPTIONS, "autocommit") if name in keys}
     uri = uri_of(database, keys)
-    if uri != IN_MEMORY:
-        options["uri"] = True
-        _print_warnings()
+    options["uri"] = True
+    _print_warnings()
     return uri, options
 
 

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from libdqlitepy._binding.causes import ask
 from libdqlitepy._driver.functions import TransactionManager, finished
+from libdqlitepy._sql.statement import ending_of, kind_of
 from libdqlitepy._turns.repeat import Repeats
 
 if TYPE_CHECKING:
@@ -125,7 +126,7 @@ class Transactions(sqlite3.Connection):
                 self.execute(f"RELEASE {name}")
             except sqlite3.OperationalError as error:
                 if str(error).startswith("no such savepoint"):
-                    raise ended_in_block() from None
+                    raise _ended_in_block() from None
                 raise
         except BaseException:
             if depth:
@@ -143,6 +144,32 @@ class Transactions(sqlite3.Connection):
             if self.in_transaction:
                 self.execute("ROLLBACK")
 
+    def _while_open(self, value: T) -> T:
+        """Returns `value`, or raises if the open block has lost its transaction."""
+        if not self.in_transaction:
+            raise _ended_in_block()
+        return value
+
+    def _check_statement(self, sql: object) -> None:
+        """Precedes each statement inside a block."""
+        if not self.in_transaction:
+            raise _ended_in_block()
+        if isinstance(sql, str) and kind_of(sql).verb in ("COMMIT", "END"):
+            self._refuse_in_block("COMMIT")
+
+    def _check_script(self, script: object) -> None:
+        """Precedes each script inside a block. The statements after a script's ROLLBACK would commit one by one."""
+        if not self.in_transaction:
+            raise _ended_in_block()
+        commits_first = not isinstance(getattr(self, "autocommit", None), bool)
+        if commits_first or (isinstance(script, str) and ending_of(script)):
+            self._refuse_in_block("executescript()")
+
+    def _roll_block_back(self) -> None:
+        """With autocommit=True the standard module ignores a rollback, so the block would commit the unwanted changes."""
+        if self._depth and self.in_transaction and getattr(self, "autocommit", None) is True:
+            self.execute("ROLLBACK")
+
     def _refuse_in_block(self, call: str) -> None:
         if self._depth:
             raise sqlite3.ProgrammingError(
@@ -150,6 +177,6 @@ class Transactions(sqlite3.Connection):
             )
 
 
-def ended_in_block() -> sqlite3.OperationalError:
+def _ended_in_block() -> sqlite3.OperationalError:
     """Returns the error for the remaining statements of such a block, each of which would otherwise commit by itself."""
     return sqlite3.OperationalError("an error, a rollback or a COMMIT has ended the transaction inside transaction()")

@@ -13,23 +13,24 @@ from libdqlitepy._driver.target import _quoted
 
 Name: TypeAlias = "str | bytes | os.PathLike[str] | os.PathLike[bytes]"
 
-IN_MEMORY = ":memory:"
 # This VFS applies the rules of open(), and refuses local files. A shared cache would come with another connection's keys.
 _VFS = "dqlitepy-strict"
 _ENDING = f"vfs={_VFS}&cache=private"
+# ATTACH inherits the VFS. The order of the keys tells this URI from one that ends with `_ENDING`.
+IN_MEMORY = f"file::memory:?cache=private&vfs={_VFS}"
 
 
 def uri_of(database: Name, keys: Mapping[str, object]) -> str:
-    """Returns a result of its own unchanged, and also ":memory:"."""
+    """Returns a result of its own unchanged."""
     name = os.fsdecode(database)
     try:
         pairs = [f"{quote(key)}={_quoted(key, value)}" for key, value in keys.items() if value is not None]
     except errors.Error as error:
         raise sqlite3.ProgrammingError(str(error)) from None
-    if name == IN_MEMORY:
+    if name in (":memory:", IN_MEMORY):
         if pairs:
             raise sqlite3.ProgrammingError(":memory: is not replicated: leave out the keys, or name a database")
-        return name
+        return IN_MEMORY
     if "\0" in name:
         raise ValueError("embedded null byte")
     if not name.startswith("file:"):
