@@ -3,30 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from functools import cached_property
 from typing import Any, Protocol
 
 TYPE_CODE = "ANY"
 Description = tuple[tuple[str, str, None, None, None, None, None], ...]
 
 
-class _Columns(tuple[Any, ...]):
-    """A description that finds its columns by their names. All rows of a statement share it."""
-
-    @cached_property
-    def places(self) -> dict[str, int]:
-        """Has each name, and an ASCII one also in lower case. The first column wins."""
-        places: dict[str, int] = {}
-        for at, (name, *_) in enumerate(self):
-            places[name] = places.setdefault(name.lower() if name.isascii() else name, at)
-        return places
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return tuple, (tuple(self),)
-
-
 def description_of(names: list[str]) -> Description | None:
-    return _Columns([(name, TYPE_CODE, None, None, None, None, None) for name in names]) or None
+    return tuple([(name, TYPE_CODE, None, None, None, None, None) for name in names]) or None
 
 
 class _Described(Protocol):
@@ -36,11 +20,15 @@ class _Described(Protocol):
 class Row(Sequence[Any]):
     """A `row_factory` like sqlite3.Row: row[0], row["name"], dict(row). Names ignore the case of ASCII letters."""
 
-    __slots__ = ("_description", "_values")
+    __slots__ = ("_description", "_places", "_values")
 
     def __init__(self, cursor: _Described, values: tuple[Any, ...], /) -> None:
-        self._description: Any = cursor.description or ()
-        self._values = values
+        self._description, self._values = cursor.description or (), values
+        self._places: dict[str, int] | None = getattr(cursor, "_places", None)
+
+    def __getstate__(self) -> tuple[object, dict[str, object]]:
+        """Leaves out the index of names, so a row from a pickle has no `_places`."""
+        return getattr(self, "__dict__", None), {"_description": self._description, "_values": self._values}
 
     def keys(self) -> list[str]:
         """Returns the names of the columns."""
@@ -50,14 +38,23 @@ class Row(Sequence[Any]):
         if not isinstance(key, str):
             return self._values[key]
         try:
-            return self._values[self._description.places[key]]
-        except AttributeError:  # of a pickle, or of another module's cursor
-            self._description = _Columns(self._description)
-        except KeyError:
+            return self._values[self._places[key]]  # type: ignore[index]
+        except (AttributeError, KeyError, TypeError):
             pass
-        if (at := self._description.places.get(key.lower() if key.isascii() else key)) is None:
+        if (at := self._index().get(key.lower() if key.isascii() else key)) is None:
             raise IndexError(f"the row has no column {key!r}")
         return self._values[at]
+
+    def _index(self) -> dict[str, int]:
+        """Returns the place of each name, and of an ASCII one also in lower case. The first column wins."""
+        if (shared := getattr(self, "_places", None)) is None:
+            shared = self._places = {}
+        if not shared:
+            places: dict[str, int] = {}
+            for at, name in enumerate(self.keys()):
+                places[name] = places.setdefault(name.lower() if name.isascii() else name, at)
+            shared.update(places)  # in one step, because other threads read it
+        return shared
 
     def __len__(self) -> int:
         return len(self._values)

@@ -2,10 +2,13 @@
 
 import asyncio
 import datetime
+import marshal
 import pickle
 import re
 import sqlite3
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from types import SimpleNamespace
 
 import pytest
 from support import ROOT
@@ -106,6 +109,26 @@ def test_asyncio_and_times_beside_converters(node, database, converters):
             return await connection.execute_fetchall("SELECT * FROM t")
 
     assert asyncio.run(main()) == [(("MONEY", b"1"), datetime.date(2024, 2, 29))]
+
+
+def test_a_description_is_a_plain_tuple(connection):
+    description = connection.execute("SELECT 1 AS a").description
+    assert marshal.loads(marshal.dumps(description)) == description  # like other serializers, it refuses subclasses
+
+
+def test_rows_look_up_names_without_a_common_lock():
+    """A child that is forked while another thread has such a lock would wait forever."""
+
+    def look_up(name):
+        return db.Row(SimpleNamespace(description=((name,),)), (1,))["a"]
+
+    class Name(str):
+        def lower(self):
+            assert pool.submit(look_up, "A").result(timeout=20) == 1
+            return super().lower()
+
+    with ThreadPoolExecutor(1) as pool:
+        assert look_up(Name("A")) == 1
 
 
 def test_each_code_has_its_name():

@@ -178,7 +178,7 @@ class BlockingCursor(BaseCursor):
         del connection._new_rows[self]
         if heading != (layout := statement.layout).heading or layout.converters != converters:
             layout = statement.layout = Layout(heading, connection._detect_types)
-        self.description, self._conversions = layout.description, layout.conversions
+        self.description, self._conversions, self._places = layout.description, layout.conversions, layout.places
         self._fetched.extend(page)
         if code == DONE:
             self._is_whole = True

@@ -32,6 +32,7 @@ class BaseCursor:
     _level: Level | None = None  # of the `tx` that has made it
     _lastrowid: int | None = None
     _has_id_in_sqlite3 = False
+    _places: dict[str, int] | None = None  # for Row
     _closer: Closer | None = None  # of the rows
     _spool: Spool | None = None  # the rows between those that are fetched and those in the library
     _failure: errors.Error | None = None  # what came instead of further rows
@@ -110,7 +111,7 @@ class BaseCursor:
             raise last_error(heading)
         if heading != (layout := statement.layout).heading or layout.converters != converters:
             layout = statement.layout = Layout(heading, self.connection._detect_types)
-        self.description, self._conversions = layout.description, layout.conversions
+        self.description, self._conversions, self._places = layout.description, layout.conversions, layout.places
 
     def _take_page(self, for_other: bool) -> int:
         """Takes the next rows, as many as have come. Returns ROW, DONE or MORE.
