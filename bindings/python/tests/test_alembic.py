@@ -157,11 +157,11 @@ def test_the_batch_mode_loses_no_trigger(node, connection, database, *, table, h
         drop_column(theirs, "old orders", has_proxy)
         theirs.commit()
         before = theirs.execute(text("SELECT sql FROM sqlite_schema")).all()
-        with pytest.raises(InvalidRequestError, match=r"would lose these triggers .*: fill\. What to do: drop them"):
-            drop_column(theirs, table, has_proxy)
+        drop_column(theirs, table, has_proxy)
+        with pytest.raises(InvalidRequestError, match=r"would lose these triggers .*: fill\. What to do: create them again"):
+            theirs.commit()
         theirs.rollback()
         assert theirs.execute(text("SELECT sql FROM sqlite_schema")).all() == before
-        theirs.execute(text("DROP TRIGGER fill"))
         drop_column(theirs, table, has_proxy)
         theirs.execute(text(trigger))
         theirs.commit()
@@ -177,3 +177,13 @@ def test_the_batch_mode_loses_no_trigger(node, connection, database, *, table, h
             migrate(theirs)
     connection.execute(f"INSERT INTO {quoted} VALUES (1)")
     assert connection.execute(f"SELECT * FROM {quoted}").fetchall() == [(7,)]
+
+
+def test_a_batch_in_autocommit_mode_refuses_a_table_with_triggers(node, connection, database):
+    connection.executescript(
+        "CREATE TABLE orders (a INT, old INT); CREATE TRIGGER fill AFTER INSERT ON orders BEGIN SELECT 1; END"
+    )
+    engine = create_engine(f"libdqlitepy://{node.address}/{database}", isolation_level="AUTOCOMMIT")
+    with engine.connect() as theirs, pytest.raises(InvalidRequestError, match=r"fill\. What to do: drop them before"):
+        drop_column(theirs, "orders", has_proxy=True)
+    assert connection.execute("SELECT name FROM sqlite_schema ORDER BY name").fetchall() == [("fill",), ("orders",)]

@@ -1,0 +1,43 @@
+"""Keeps Alembic's batch mode from committing the loss of a rebuilt table's triggers.
+
+Creating them again would be no cure: SQLite accepts a trigger that names a dropped column, and then fails every write.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from sqlalchemy import exc
+
+Trigger = tuple[str, str]  # its name and its table's
+
+_ALL = "SELECT name, tbl_name FROM sqlite_schema WHERE type = 'trigger' ORDER BY name"
+_IS_LOST = """
+    SELECT EXISTS (SELECT 1 FROM sqlite_schema WHERE type = 'table' AND name = ?2 COLLATE NOCASE)
+    AND NOT EXISTS (SELECT 1 FROM sqlite_schema WHERE type = 'trigger' AND name = ?1 COLLATE NOCASE)"""
+
+
+def triggers_of_copied_table(connection: Any, copy: str) -> list[Trigger]:
+    """Takes the batch's INSERT. Fails at once in autocommit mode, where the DROP TABLE that follows could not be undone."""
+    triggers = [(name, table) for name, table in connection.execute(_ALL).fetchall() if _ends_with_table(copy, table)]
+    if triggers and connection.autocommit and not connection.in_transaction:
+        raise _refusal(triggers, "drop them before batch_alter_table, and create them again after it")
+    return triggers
+
+
+def check_triggers(connection: Any, triggers: list[Trigger]) -> None:
+    """Precedes the commit."""
+    if lost := [trigger for trigger in triggers if connection.execute(_IS_LOST, trigger).fetchall()[0][0]]:
+        raise _refusal(lost, "create them again after batch_alter_table, in the same revision, or drop them before it")
+
+
+def _refusal(triggers: list[Trigger], remedy: str) -> exc.InvalidRequestError:
+    names = ", ".join(name for name, _ in triggers)
+    return exc.InvalidRequestError(
+        f"Alembic's batch mode would lose these triggers with the table that it rebuilds: {names}. What to do: {remedy}"
+    )
+
+
+def _ends_with_table(statement: str, table: str) -> bool:
+    spellings = table, '"' + table.replace('"', '""') + '"'
+    return statement.rstrip().lower().endswith(tuple(before + name.lower() for before in " ." for name in spellings))
