@@ -118,6 +118,7 @@ COMMANDS = [
     "status --json {shop}",
     "status --check {shop} --backup store",
     "sessions {shop}",
+    "statements {shop}",
     "end {shop} 1 --yes",
     "databases {shop}",
     "changes {shop} app.db --initial --once --state feed",
