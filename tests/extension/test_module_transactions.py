@@ -171,6 +171,29 @@ def test_the_rest_of_a_transaction_is_not_committed_after_sqlite_has_rolled_it_b
     assert values(other) == [3]
 
 
+@in_each_mode
+@pytest.mark.parametrize("is_nested", [False, True])
+def test_a_block_whose_rollback_is_interrupted_cannot_be_committed(path, other, mode, is_nested):
+    """After interrupt(), SQLite refuses every statement until the last cursor with unread rows has ended."""
+    db, cursors = sqlite3.connect(path, **mode), []
+
+    def interrupted(tx):
+        add(tx, 1)
+        cursors.append(tx.execute("VALUES (1), (2), (3)"))
+        tx.interrupt()
+        tx.execute("SELECT 2")
+
+    with pytest.raises(sqlite3.ProgrammingError, match="closed"), db.transaction() if is_nested else nullcontext():
+        with pytest.raises(sqlite3.OperationalError, match="interrupted"):
+            db.run_transaction(interrupted)
+        cursors.clear()
+        if not is_nested:
+            db.execute("COMMIT")
+    other.execute("PRAGMA busy_timeout = 10000")
+    add(other, 2)
+    assert values(other) == [2]
+
+
 def test_a_refused_commit_releases_the_lock(path, other):
     db = sqlite3.connect(path)
     db.executescript("PRAGMA foreign_keys = ON; CREATE TABLE child(a REFERENCES t(a) DEFERRABLE INITIALLY DEFERRED)")

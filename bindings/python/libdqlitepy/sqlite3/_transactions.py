@@ -103,10 +103,8 @@ class Transactions(sqlite3.Connection):
             yield from self._savepoint()
             self.execute("COMMIT")
         except BaseException:
-            # The first error says more, and a closed connection has rolled back.
-            with suppress(sqlite3.ProgrammingError):
-                if is_ours and self.in_transaction:
-                    self.execute("ROLLBACK")
+            if is_ours:
+                self._abandon()
             raise
         finally:
             if reopens:
@@ -139,10 +137,22 @@ class Transactions(sqlite3.Connection):
         try:
             self.execute(f"ROLLBACK TO {savepoint}")
             self.execute(f"RELEASE {savepoint}")
-        except sqlite3.OperationalError:
-            # The outer block must not commit the changes of this one.
-            if self.in_transaction:
-                self.execute("ROLLBACK")
+        except sqlite3.Error:
+            self._abandon()  # the outer block must not commit the changes of this one
+
+    def _abandon(self) -> None:
+        """Rolls back. If SQLite refuses that, closes the connection, because its next commit would store half a block.
+
+        After interrupt(), SQLite refuses every statement while a cursor has unread rows.
+        """
+        # The block's own error says more, and a closed connection cannot commit.
+        with suppress(sqlite3.ProgrammingError):
+            try:
+                if self.in_transaction:
+                    self.execute("ROLLBACK")
+            except sqlite3.DatabaseError:
+                if self.in_transaction:
+                    self.close()
 
     def _while_open(self, value: T) -> T:
         """Returns `value`, or raises if the open block has lost its transaction."""
@@ -167,8 +177,8 @@ class Transactions(sqlite3.Connection):
 
     def _roll_block_back(self) -> None:
         """With autocommit=True the standard module ignores a rollback, so the block would commit the unwanted changes."""
-        if self._depth and self.in_transaction and getattr(self, "autocommit", None) is True:
-            self.execute("ROLLBACK")
+        if self._depth and getattr(self, "autocommit", None) is True:
+            self._abandon()
 
     def _refuse_in_block(self, call: str) -> None:
         if self._depth:
