@@ -232,6 +232,43 @@ def test_the_turn_ends_with_the_programs_own_transaction(config, connection, dat
         own.exec_driver_sql("INSERT INTO runs VALUES ('unfenced')")
 
 
+LEAVES_ROWS = """
+from alembic import context, op
+
+def upgrade():
+    with op.get_context().autocommit_block():
+        query = "WITH n(i) AS (SELECT 1 UNION SELECT i + 1 FROM n LIMIT 50000) SELECT i FROM n"
+        rows = op.get_bind().exec_driver_sql(query, execution_options={"stream_results": True})
+        context.config.attributes["rows"] = rows
+        raise ValueError(rows.fetchone())
+"""
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_the_turn_ends_although_a_failed_revision_has_left_rows(config, connection, database, tmp_path, is_async):
+    (tmp_path / "migrations/versions/r2.py").write_text(f"revision, down_revision = 'r2', 'r1'\n{LEAVES_ROWS}")
+
+    def fail(own):
+        config.attributes["connect"] = lambda: nullcontext(own)
+        with pytest.raises(ValueError, match="1"):
+            command.upgrade(config, "head")
+        with connection.hold_lease(f"Alembic's turn in {database}", timeout=0):
+            assert own.exec_driver_sql("DELETE FROM runs").rowcount == 2
+            own.commit()
+
+    async def main():
+        engine = create_async_engine(config.attributes["engine"].url)
+        async with engine.connect() as own:
+            await own.run_sync(fail)
+        await engine.dispose()
+
+    if is_async:
+        asyncio.run(main())
+    else:
+        with config.attributes["engine"].connect() as own:
+            fail(own)
+
+
 def test_an_asynchronous_transaction_commits_under_the_lease(config, connection, database):
     def upgrade(own):
         config.attributes["connect"] = lambda: nullcontext(own)

@@ -41,18 +41,26 @@ class Turn:
 
     def can_end(self) -> bool:
         """A fence can change only between transactions."""
-        return not self._driver._session or not (self._driver.in_transaction or self._driver._is_reading())
+        return not self._driver._session or not self._driver.in_transaction
 
     def end(self) -> None:
         try:
             if self._is_fenced and self._driver._session:
-                check(lib.dqlitepy_session_set_lease(self._driver._session, 0))
+                self._unfence()
             if isinstance(self._hold, AsyncHold):
                 await_only(self._hold.__aexit__())
             else:
                 self._hold.__exit__()
         finally:
             self.abandon()
+
+    def _unfence(self) -> None:
+        # A revision's unread rows occupy the session, and a traceback can keep them for good.
+        if self._driver._is_reading():
+            buffering = self._driver._buffer_rows()
+            if isinstance(self._hold, AsyncHold):
+                await_only(buffering)
+        check(lib.dqlitepy_session_set_lease(self._driver._session, 0))
 
     def abandon(self) -> None:
         """Lets the lease expire. This does not wait, so it works without a greenlet."""
