@@ -187,3 +187,29 @@ def test_a_batch_in_autocommit_mode_refuses_a_table_with_triggers(node, connecti
     with engine.connect() as theirs, pytest.raises(InvalidRequestError, match=r"fill\. What to do: drop them before"):
         drop_column(theirs, "orders", has_proxy=True)
     assert connection.execute("SELECT name FROM sqlite_schema ORDER BY name").fetchall() == [("fill",), ("orders",)]
+
+
+FILL = "CREATE TRIGGER fill AFTER INSERT ON orders BEGIN SELECT 1; END"
+
+
+@pytest.mark.parametrize(
+    ("afterwards", "is_refused"),
+    [
+        (["ALTER TABLE orders RENAME TO sales"], True),
+        (["COMMIT"], True),
+        (["CREATE TABLE other (a)", "DROP TABLE other"], True),
+        ([FILL, "DROP TRIGGER fill"], False),
+        ([FILL, "ALTER TABLE orders RENAME TO sales"], False),
+        (["DROP TABLE orders"], False),
+    ],
+)
+def test_only_a_drop_gives_up_the_trigger_of_a_rebuilt_table(node, connection, database, afterwards, is_refused):
+    connection.executescript(f"CREATE TABLE orders (a INT, old INT); {FILL}")
+    schema = "SELECT sql FROM sqlite_schema"
+    before = connection.execute(schema).fetchall()
+    outcome = pytest.raises(InvalidRequestError, match="would lose these triggers") if is_refused else nullcontext()
+    with outcome, create_engine(f"libdqlitepy://{node.address}/{database}").begin() as theirs:
+        drop_column(theirs, "orders", has_proxy=True)
+        for statement in afterwards:
+            theirs.exec_driver_sql(statement)
+    assert (connection.execute(schema).fetchall() == before) == is_refused

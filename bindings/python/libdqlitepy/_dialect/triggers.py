@@ -5,6 +5,7 @@ Creating them again would be no cure: SQLite accepts a trigger that names a drop
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 from sqlalchemy import exc
@@ -12,9 +13,9 @@ from sqlalchemy import exc
 Trigger = tuple[str, str]  # its name and its table's
 
 _ALL = "SELECT name, tbl_name FROM sqlite_schema WHERE type = 'trigger' ORDER BY name"
-_IS_LOST = """
-    SELECT EXISTS (SELECT 1 FROM sqlite_schema WHERE type = 'table' AND name = ?2 COLLATE NOCASE)
-    AND NOT EXISTS (SELECT 1 FROM sqlite_schema WHERE type = 'trigger' AND name = ?1 COLLATE NOCASE)"""
+_EXISTENCE = """
+    SELECT EXISTS (SELECT 1 FROM sqlite_schema WHERE type = 'trigger' AND name = ?1 COLLATE NOCASE),
+    EXISTS (SELECT 1 FROM sqlite_schema WHERE type = 'table' AND name = ?2 COLLATE NOCASE)"""
 
 
 def triggers_of_copied_table(connection: Any, copy: str) -> list[Trigger]:
@@ -27,8 +28,20 @@ def triggers_of_copied_table(connection: Any, copy: str) -> list[Trigger]:
 
 def check_triggers(connection: Any, triggers: list[Trigger]) -> None:
     """Precedes the commit."""
-    if lost := [trigger for trigger in triggers if connection.execute(_IS_LOST, trigger).fetchall()[0][0]]:
+    if lost := [trigger for trigger in triggers if not _existence(connection, trigger)[0]]:
         raise _refusal(lost, "create them again after batch_alter_table, in the same revision, or drop them before it")
+
+
+def run_drop(connection: Any, triggers: list[Trigger], execute: Callable[[], object]) -> None:
+    """Runs the program's own DROP, and removes from the list the triggers that it drops, or whose table it drops."""
+    before = {trigger: _existence(connection, trigger) for trigger in triggers}
+    execute()
+    triggers[:] = [trigger for trigger in triggers if _existence(connection, trigger) == before[trigger]]
+
+
+def _existence(connection: Any, trigger: Trigger) -> tuple[bool, ...]:
+    """Whether the trigger exists, and whether its table does."""
+    return tuple(map(bool, connection.execute(_EXISTENCE, trigger).fetchall()[0]))
 
 
 def _refusal(triggers: list[Trigger], remedy: str) -> exc.InvalidRequestError:
