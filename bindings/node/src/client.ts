@@ -46,6 +46,10 @@ function signalOf(options?: CallOptions): AbortSignal | undefined {
   return options?.signal;
 }
 
+function queryBy(send: (request: Request) => Promise<Buffer>): Query {
+  return async (sql, ...args) => new Answer(await send(new Request([{ sql, args }])), "auto").result<Value[]>("array").rows;
+}
+
 /** What a client and a transaction have in common. */
 export abstract class Executor {
   /** @internal */
@@ -131,8 +135,9 @@ class Attempt {
   }
 
   async #checkMigration(): Promise<void> {
-    const committed: Query = async (sql, ...args) => (await this.client.execute({ sql, args, rowMode: "array" })).rows;
-    await refuseBrokenKeys(this.#query, committed);
+    const { signal } = this.options;
+    const inside = queryBy((request) => this.#request(RUN, request, signal));
+    await refuseBrokenKeys(inside, (read) => this.client.readBesideCalls(read, signal));
     this.#refuseUnawaited();
   }
 
@@ -142,11 +147,6 @@ class Attempt {
     const message = `the transaction is rolled back, because ${failure}. What to do: await each statement`;
     throw new DatabaseError(message, "DQLITEPY_TRANSACTION_LOST", library.TRANSACTION_LOST);
   }
-
-  readonly #query: Query = async (sql, ...args) => {
-    const answer = await this.#request(RUN, new Request([{ sql, args }]), this.options.signal);
-    return new Answer(answer, "auto").result<Value[]>("array").rows;
-  };
 
   /** Never fails: a session that cannot roll back is closed. */
   rollback(): Promise<void> {
@@ -326,6 +326,11 @@ export class Client extends Executor {
 
   [Symbol.asyncDispose](): Promise<void> {
     return this.close();
+  }
+
+  /** @internal Serves the write lock's holder, for which the calls that have the turns may be waiting. */
+  readBesideCalls<T>(read: (query: Query) => Promise<T>, signal?: AbortSignal): Promise<T> {
+    return this.calls.withExtra((session) => read(queryBy((request) => session.request(RUN, request, signal))), signal);
   }
 
   /** @internal */

@@ -7,6 +7,7 @@ export type Query = (sql: string, ...args: Value[]) => Promise<Value[][]>;
 
 /** Counts something for each table. A table that SQLite cannot check has NaN. */
 type Counts = Map<string, number>;
+type Faults = { parents: Counts; rows: Counts };
 
 const CHILDREN = `
   SELECT child.name, sum(reference."table" COLLATE NOCASE NOT IN (SELECT name FROM main.sqlite_master))
@@ -14,10 +15,10 @@ const CHILDREN = `
   WHERE child.type = 'table' GROUP BY 1`;
 
 /** Old faults are tolerated. `committed` reads the state before the migration, which lasts while that has the write lock. */
-export async function refuseBrokenKeys(inside: Query, committed: Query): Promise<void> {
+export async function refuseBrokenKeys(inside: Query, committed: (read: typeof faults) => Promise<Faults>): Promise<void> {
   const after = await faults(inside);
   if ([...after.parents.values(), ...after.rows.values()].every((count) => !count)) return;
-  const before = await faults(committed);
+  const before = await committed(faults);
   refuseGrowth(
     before.parents,
     after.parents,
@@ -32,7 +33,7 @@ export async function refuseBrokenKeys(inside: Query, committed: Query): Promise
   );
 }
 
-async function faults(query: Query): Promise<{ parents: Counts; rows: Counts }> {
+async function faults(query: Query): Promise<Faults> {
   const [parents, rows]: [Counts, Counts] = [new Map(), new Map()];
   // One by one, because a foreign key to a column that is not unique would fail the check of all tables.
   for (const [table, missing] of (await query(CHILDREN)) as [string, Value][]) {
@@ -47,11 +48,12 @@ async function faults(query: Query): Promise<{ parents: Counts; rows: Counts }> 
   return { parents, rows };
 }
 
-/** Compares the sums, because tables may have been renamed. */
+/** A new name may be that of a renamed table, so it may have the faults that other names have lost. */
 function refuseGrowth(before: Counts, after: Counts, fault: string, remedy: string): void {
   const growth = (table: string) => (after.get(table) ?? 0) - (before.get(table) ?? 0) || 0;
   const tables = [...new Set([...before.keys(), ...after.keys()])];
-  if (tables.reduce((sum, table) => sum + growth(table), 0) <= 0) return;
+  const hasWorsened = [...before.keys()].some((table) => growth(table) > 0);
+  if (!hasWorsened && tables.reduce((sum, table) => sum + growth(table), 0) <= 0) return;
   const names = tables.filter((table) => growth(table) > 0).join(", ");
   const message = `the migration is rolled back, because in ${names} ${fault}. What to do: ${remedy}`;
   throw new DatabaseError(message, "SQLITE_CONSTRAINT_FOREIGNKEY", 1019);

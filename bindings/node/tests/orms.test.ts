@@ -217,12 +217,11 @@ for (const [name, run] of Object.entries(MIGRATORS)) {
     const client = await fresh({ pragmas: { foreign_keys: false } });
     await client.batch([...TABLES, "INSERT INTO toy VALUES (7)"]);
     // The orphan makes each check ask the client for the earlier state.
-    const { mock } = t.mock.method(client, "execute");
-    const checks = () => mock.calls.filter((it) => JSON.stringify(it.arguments).includes("foreign_key_check")).length;
+    const { mock } = t.mock.method(client as unknown as { readBesideCalls(): unknown }, "readBesideCalls");
     await run(client, FILL);
-    assert.equal(checks(), 2);
+    assert.equal(mock.callCount(), 1);
     await run(client, FILL);
-    assert.equal(checks(), 2);
+    assert.equal(mock.callCount(), 1);
   });
 }
 
@@ -232,6 +231,22 @@ test("a migration tolerates the foreign keys that were broken before it", async 
   await client.batch([...TABLES, ...FILL, ...odd, "INSERT INTO toy VALUES (7)"]);
   await client.batch(["ALTER TABLE toy RENAME TO ball", "ALTER TABLE lone RENAME TO alone"], "migration");
   await assert.rejects(client.batch(["INSERT INTO ball VALUES (8)"], "migration"), { ...BROKEN_KEY, message: /ball/ });
+});
+
+test("old orphans that a migration removes excuse no new ones", async () => {
+  const client = await fresh({ pragmas: { foreign_keys: false } });
+  await client.batch([...TABLES, ...FILL, "INSERT INTO toy VALUES (7), (8)"]);
+  await assert.rejects(client.batch(["DROP TABLE toy", "DELETE FROM owner"], "migration"), { ...BROKEN_KEY, message: /pet/ });
+  await client.batch(["ALTER TABLE toy RENAME TO archive", TABLES[2] as string], "migration");
+});
+
+test("a migration's check does not wait behind the writers that wait for its lock", async () => {
+  const client = await fresh({ pragmas: { foreign_keys: false, busy_timeout: 20_000 }, concurrency: 1 });
+  await client.batch([...TABLES, "INSERT INTO toy VALUES (7)"]);
+  const tx = await client.transaction("migration");
+  await tx.execute("CREATE TABLE other (a)");
+  await Promise.all([client.execute("INSERT INTO owner VALUES (1, 'Ada')"), client.batch([], "read"), tx.commit()]);
+  assert.deepEqual(await column(client, COUNTS), [1, 0, 1]);
 });
 
 test("the failure of a statement that nobody awaits prevents the commit", async () => {
