@@ -353,6 +353,11 @@ impl File {
         (Field::ChangeCounter.get(first) != self.counter).then_some(first)
     }
 
+    /// Returns true if the next `sync` or `prepare` would begin a commit.
+    pub(crate) fn has_unsealed_commit(&self) -> bool {
+        self.phase == Phase::Open && self.first_page_of_commit().is_some()
+    }
+
     /// Commits the buffered pages, unless SQLite is rolling back or they are already committed. After a write or commit has
     /// failed, every call returns an error until SQLite begins to roll back.
     pub(crate) fn sync(&mut self, host: &dyn Host) -> Result<()> {

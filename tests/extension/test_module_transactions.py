@@ -3,7 +3,7 @@
 import sqlite3 as standard
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, nullcontext
+from contextlib import closing, nullcontext, suppress
 
 import libdqlitepy
 import pytest
@@ -11,7 +11,7 @@ import support
 from libdqlitepy import sqlite3
 from support.proxy import Proxy
 
-from .hosts import one
+from .hosts import marker, one
 
 MODES = [{}, {"isolation_level": None}, *([{"autocommit": True}, {"autocommit": False}] * (sys.version_info >= (3, 12)))]
 in_each_mode = pytest.mark.parametrize("mode", MODES, ids=str)
@@ -79,21 +79,73 @@ def leave(db):
         lambda db: db.cursor().execute(";END TRANSACTION"),
         lambda db: db.executescript("SELECT 1"),
         lambda db: setattr(db, "isolation_level", None),
-        lambda db: setattr(db, "autocommit", True),
+        lambda db: standard.Cursor(db).execute("COMMIT"),
+        lambda db: standard.Cursor(db).executescript("SELECT 1"),
+        standard.Connection.commit,
+        *[lambda db: setattr(db, "autocommit", True)] * (sys.version_info >= (3, 12)),
     ],
 )
 def test_a_block_cannot_be_committed_in_part(path, other, commit):
-    with pytest.raises(sqlite3.ProgrammingError, match="would commit a part"), sqlite3.connect(path).transaction() as tx:
-        add(tx, 1)
-        commit(tx)
+    db = sqlite3.connect(path)
+    with pytest.raises(sqlite3.DatabaseError, match="would commit a part"), db.transaction():
+        add(db, 1)
+        commit(db)
     assert values(other) == []
+    with db:
+        add(db, 2)
+    assert values(other) == [2]
+
+
+@in_each_mode
+def test_a_block_fails_although_it_has_caught_the_refusal_and_begun_again(path, other, mode):
+    with pytest.raises(sqlite3.OperationalError, match="has ended"), sqlite3.connect(path, **mode).transaction() as tx:
+        add(tx, 1)
+        with suppress(sqlite3.OperationalError):
+            standard.Cursor(tx).execute("COMMIT")
+        standard.Cursor(tx).execute("BEGIN")
+        add(tx, 2)
+    assert values(other) == []
+
+
+@pytest.mark.parametrize("tables", [["second.t"], ["main.t", "second.t"]], ids=str)
+@pytest.mark.parametrize("attached", ["before", "inside", "to :memory:"])
+def test_a_block_covers_attached_databases(node, path, other, tmp_path, attached, tables):
+    second = marker(tmp_path / "second.db", database=f"{tmp_path.name}-second", **node)
+    sqlite3.connect(second).execute("CREATE TABLE t(a)")
+    db = sqlite3.connect(":memory:" if attached == "to :memory:" else path)
+    db.execute("CREATE TABLE IF NOT EXISTS t(a)")
+
+    def write(value):
+        for table in tables:
+            db.execute(f"INSERT INTO {table} VALUES (?)", [value])
+
+    if attached != "inside":
+        db.execute("ATTACH ? AS second", [str(second)])
+    with pytest.raises(sqlite3.OperationalError, match="would commit a part"), db.transaction():
+        if attached == "inside":
+            db.execute("ATTACH ? AS second", [str(second)])
+        write(1)
+        standard.Cursor(db).execute("COMMIT")
+    with db.transaction():
+        write(2)
+    assert (values(db), values(sqlite3.connect(second))) == ([2] * (len(tables) - 1), [2])
+
+
+def test_the_refusal_belongs_to_one_connection_and_ends_with_it(path, other):
+    for value in range(5):
+        with closing(sqlite3.connect(path)) as db:
+            assert one(db, "PRAGMA dqlitepy_block") == "0"
+            with pytest.raises(sqlite3.OperationalError, match="takes 0 or 1"):
+                db.execute("PRAGMA dqlitepy_block = 2")
+            assert one(db, "PRAGMA dqlitepy_block = 1") == "1"
+            add(other, value)
 
 
 @in_each_mode
 @pytest.mark.parametrize("script", ["SELECT 1; COMMIT", "ROLLBACK; INSERT INTO t VALUES (2)"])
 def test_a_script_cannot_end_a_block(path, other, mode, script):
     db = sqlite3.connect(path, **mode)
-    with pytest.raises(sqlite3.ProgrammingError, match="would commit a part"), db.transaction():
+    with pytest.raises(sqlite3.OperationalError, match="would commit a part"), db.transaction():
         add(db, 1)
         db.executescript(script)
     assert values(other) == []
@@ -114,7 +166,33 @@ def test_a_block_is_not_committed_after_its_own_rollback(path, other, mode, roll
 
 
 @in_each_mode
-def test_executemany_stops_if_its_iterator_has_ended_the_transaction(path, other, mode):
+@pytest.mark.parametrize("roll_back", [sqlite3.Connection.rollback, fail_inside])
+def test_a_block_is_not_committed_after_its_own_rollback_has_failed(path, other, mode, roll_back):
+    with pytest.raises(sqlite3.ProgrammingError, match="closed"), sqlite3.connect(path, **mode).transaction() as tx:
+        add(tx, 1)
+        cursor = tx.execute("VALUES (1), (2), (3)")
+        tx.interrupt()
+        with suppress(sqlite3.Error):
+            roll_back(tx)
+        del cursor
+    assert values(other) == []
+
+
+@in_each_mode
+def test_a_write_that_outlasts_a_failed_block_is_not_committed(path, other, mode):
+    """Outside a transaction, SQLite commits a statement when its last row has been read."""
+    db = sqlite3.connect(path, **mode)
+    with pytest.raises(sqlite3.OperationalError, match="has ended"), db.transaction():
+        db.execute("ROLLBACK")
+        cursor = standard.Cursor(db).execute("WITH n(i) AS (VALUES (1), (2), (3)) INSERT INTO t SELECT i FROM n RETURNING a")
+    with suppress(sqlite3.OperationalError):
+        cursor.fetchall()
+    db.commit()
+    assert values(other) == []
+
+
+@in_each_mode
+def test_executemany_stores_nothing_if_its_iterator_has_ended_the_transaction(path, other, mode):
     def sets(tx):
         yield [1]
         with pytest.raises(sqlite3.IntegrityError):
@@ -145,6 +223,12 @@ def test_a_blob_is_written_only_with_its_transaction(path, other):
 REST = "WITH n(i) AS (VALUES (2)) INSERT INTO t SELECT i FROM n"
 
 
+def restore(db):
+    with closing(standard.connect(":memory:")) as source:
+        source.execute("CREATE TABLE t AS SELECT 2 AS a")
+        source.backup(db)
+
+
 @in_each_mode
 @pytest.mark.parametrize("is_nested", [False, True])
 @pytest.mark.parametrize(
@@ -153,6 +237,8 @@ REST = "WITH n(i) AS (VALUES (2)) INSERT INTO t SELECT i FROM n"
         lambda tx: add(tx, 2),
         lambda tx: tx.execute(REST),
         lambda tx: tx.cursor().execute(REST),
+        lambda tx: standard.Cursor(tx).execute(REST),
+        restore,
         lambda tx: tx.executemany(REST, [()]),
         lambda tx: tx.executescript(REST),
         lambda tx: tx.run_transaction(lambda it: add(it, 2)),
@@ -287,7 +373,7 @@ def test_a_lost_commit_is_repeated_on_the_new_data(leader, mode):
 
 
 @pytest.mark.parametrize("commits_first", [False, True])
-def test_a_lost_read_is_repeated_unless_the_function_has_committed(leader, commits_first):
+def test_a_lost_read_is_repeated_unless_the_function_has_tried_to_commit(leader, commits_first):
     leader.session.execute("CREATE TABLE log(a)")
     add(leader.session, "far")
     calls = []
@@ -296,17 +382,16 @@ def test_a_lost_read_is_repeated_unless_the_function_has_committed(leader, commi
         calls.append(tx.execute("INSERT INTO log VALUES (1)").rowcount)
         if commits_first:
             tx.cursor(standard.Cursor).execute("COMMIT")
-            tx.cursor(standard.Cursor).execute("BEGIN IMMEDIATE")
         if len(calls) == 1:
             leader.change()
         return values(tx)
 
     if commits_first:
-        with pytest.raises(sqlite3.OperationalError, match="is gone"):
+        with pytest.raises(sqlite3.OperationalError, match="would commit a part"):
             leader.connect().run_transaction(work)
     else:
         assert leader.connect().run_transaction(work) == ["far!", "other"]
-    assert (len(calls), one(leader.session, "SELECT count(*) FROM log")) == (1 if commits_first else 2, 1)
+    assert (len(calls), one(leader.session, "SELECT count(*) FROM log")) == ((1, 0) if commits_first else (2, 1))
 
 
 @pytest.mark.parametrize("lost", ["request", "answer"])

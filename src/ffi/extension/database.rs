@@ -3,6 +3,7 @@
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::slice;
 
+use super::block;
 use super::connection::Connection;
 use super::host::{Methods, RawFile, code, text};
 use super::joint_commit;
@@ -117,6 +118,7 @@ unsafe extern "C" fn close(file: *mut RawFile) -> c_int {
     }
     let _ = caught(|| {
         joint_commit::leave(&mut inner);
+        block::forget(&inner);
         drop(inner);
         Ok(())
     });
@@ -266,6 +268,15 @@ unsafe extern "C" fn control(file: *mut RawFile, operation: c_int, argument: *mu
             if name.as_deref() == Some("dqlitepy_session") && inner.generation == fork::generation() {
                 *words = api.copy(&session::open(&inner.file, value.as_deref()));
                 return code::OK;
+            }
+            if name.as_deref() == Some("dqlitepy_block") {
+                let answer = caught(|| block::pragma(inner, value.as_deref()));
+                *words = api.copy(
+                    answer
+                        .as_ref()
+                        .map_or_else(Error::message, |is_open| if *is_open { "1" } else { "0" }),
+                );
+                return answer.map_or(code::ERROR, |_| code::OK);
             }
             match inner.pragma(&name.unwrap_or_default(), value.as_deref()) {
                 Answer::Pass => return code::NOTFOUND,

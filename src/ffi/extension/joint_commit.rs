@@ -13,6 +13,7 @@ use std::{fs, ptr};
 
 use parking_lot::Mutex;
 
+use super::block;
 use super::host::code;
 use super::names;
 use super::state::Inner;
@@ -92,6 +93,7 @@ pub(super) unsafe fn first_phase(file: *mut Inner, super_journal: Option<&CStr>)
             return (*file).commit();
         }
         let mut code = (*file).call(code::IOERR_WRITE, |file, host| {
+            block::check(file, host)?;
             file.prepare().and_then(|()| file.sync(host)).map(|()| code::OK)
         });
         let files = files_of(connection);

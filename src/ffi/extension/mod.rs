@@ -1,6 +1,7 @@
 //! Exports the entry point of the SQLite extension, and registers its VFS. Files that are not replicated are passed to the
 //! previous default VFS.
 
+mod block;
 mod connection;
 mod database;
 mod host;

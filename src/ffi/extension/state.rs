@@ -4,6 +4,7 @@
 use std::cell::Cell;
 use std::ffi::c_int;
 
+use super::block;
 use super::connection::Connection;
 use super::host::code;
 use super::names::Names;
@@ -125,7 +126,10 @@ impl Inner {
     }
 
     pub(super) fn commit(&mut self) -> c_int {
-        self.call(code::IOERR_WRITE, |file, host| file.sync(host).map(|()| code::OK))
+        self.call(code::IOERR_WRITE, |file, host| {
+            block::check(file, host)?;
+            file.sync(host).map(|()| code::OK)
+        })
     }
 
     /// Returns an error code if the statement that is ending has seen rows that may never be committed.

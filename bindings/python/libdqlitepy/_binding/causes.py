@@ -13,8 +13,23 @@ def ask(connection: sqlite3.Connection, pragma: str) -> str:
     """Returns the extension's answer to a PRAGMA, or "" if the database is not replicated."""
     # A cursor that is made in this way has no row factory. The text factory still applies.
     for (text,) in sqlite3.Cursor(connection).execute(f"PRAGMA {pragma}").fetchall():
-        return text.decode() if isinstance(text, bytes | bytearray) else str(text)
+        return _as_text(text)
     return ""
+
+
+def ask_extension(connection: sqlite3.Connection, pragma: str) -> str:
+    """Like ask(), but without an answer sends the PRAGMA to each attached database, since :memory: does not pass it on."""
+    return ask(connection, pragma) or max((ask(connection, f"{it}.{pragma}") for it in attached_to(connection)), default="")
+
+
+def attached_to(connection: sqlite3.Connection) -> list[str]:
+    """Returns the quoted names of the attached databases, which follow main (0) and temp (1)."""
+    rows = sqlite3.Cursor(connection).execute("PRAGMA database_list").fetchall()
+    return ['"{}"'.format(_as_text(row[1]).replace('"', '""')) for row in rows if row[0] >= 2]
+
+
+def _as_text(value: object) -> str:
+    return value.decode() if isinstance(value, bytes | bytearray) else str(value)
 
 
 def cause_of(connection: sqlite3.Connection) -> str:
@@ -26,7 +41,7 @@ def cause_of(connection: sqlite3.Connection) -> str:
 def add_cause(error: sqlite3.OperationalError, connection: sqlite3.Connection) -> None:
     """Call it in the thread of the error, before the next statement. SQLite's own errors have the same texts, and no cause."""
     with suppress(sqlite3.Error):
-        if str(error) in _VAGUE_ERRORS and (cause := ask(connection, "dqlitepy_new_error")):
+        if str(error) in _VAGUE_ERRORS and (cause := ask_extension(connection, "dqlitepy_new_error")):
             error.args = (f"{error}: {cause}",)
 
 

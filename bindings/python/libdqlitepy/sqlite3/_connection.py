@@ -32,36 +32,25 @@ class Cursor(sqlite3.Cursor):
     """A cursor whose statements report the cause of an error. Fetches do not, so that rows cost no call of Python code."""
 
     def execute(self, sql: str, parameters: Any = (), /) -> Self:
-        connection = self.connection
-        if isinstance(connection, Transactions) and connection._depth:
-            connection._check_statement(sql)
         try:
             _execute(self, sql, parameters)
         except OperationalError as error:
-            add_cause(error, connection)
+            add_cause(error, self.connection)
             raise
         return self
 
     def executemany(self, sql: str, parameters: Iterable[Any], /) -> Self:
-        connection = self.connection
-        if isinstance(connection, Transactions) and connection._depth:
-            connection._check_statement(sql)
-            if type(parameters) not in (list, tuple):  # an iterator can run statements too
-                parameters = map(connection._while_open, parameters)
         try:
             return super().executemany(sql, parameters)
         except OperationalError as error:
-            add_cause(error, connection)
+            add_cause(error, self.connection)
             raise
 
     def executescript(self, script: str, /) -> Self:
-        connection = self.connection
-        if isinstance(connection, Transactions) and connection._depth:
-            connection._check_script(script)
         try:
             super().executescript(script)
         except OperationalError as error:
-            add_cause(error, connection)
+            add_cause(error, self.connection)
             raise
         return self
 
@@ -83,8 +72,6 @@ class Connection(Transactions):
 
     def execute(self, sql: str, parameters: Any = (), /) -> Cursor:
         cursor = _cursor(self, Cursor)
-        if self._depth:
-            self._check_statement(sql)
         try:
             _execute(cursor, sql, parameters)
         except OperationalError as error:
@@ -108,16 +95,13 @@ class Connection(Transactions):
         self._settled_changes = self.total_changes
 
     def rollback(self) -> None:
-        self._roll_block_back()
-        super().rollback()
+        if self._depth:  # the standard method may fail or do nothing, and the block would then commit
+            self._abandon()
+        else:
+            super().rollback()
         self._settled_changes = self.total_changes
 
     if sys.version_info >= (3, 11):
-
-        def blobopen(self, *arguments: Any, **keys: Any) -> sqlite3.Blob:
-            if self._depth:
-                self._while_open(None)
-            return super().blobopen(*arguments, **keys)
 
         def deserialize(self, data: Any, /, *, name: str = "main") -> None:
             if ask(self, '"{}".dqlitepy_database'.format(name.replace('"', '""'))):
@@ -132,8 +116,9 @@ class Connection(Transactions):
     ) -> Literal[False]:
         if kind is None:
             self._refuse_in_block("`with connection`")
-        else:
-            self._roll_block_back()
+        elif self._depth:
+            self._abandon()
+            return False
         try:
             super().__exit__(kind, error, trace)
         except OperationalError as failure:

@@ -8,9 +8,8 @@ from collections.abc import Callable, Generator
 from contextlib import suppress
 from typing import TYPE_CHECKING, TypeVar
 
-from libdqlitepy._binding.causes import ask
+from libdqlitepy._binding.causes import add_cause, ask, ask_extension, attached_to
 from libdqlitepy._driver.functions import TransactionManager, finished
-from libdqlitepy._sql.statement import ending_of, kind_of
 from libdqlitepy._turns.repeat import Repeats
 
 if TYPE_CHECKING:
@@ -18,9 +17,14 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+_ENDED = "an error, a rollback or a COMMIT has ended the transaction inside transaction()"
+
 
 class Transactions(sqlite3.Connection):
-    """Each block has a savepoint, even the outermost one. If that is gone, the transaction has ended inside the block."""
+    """While a block is open, the extension refuses every commit (src/ffi/extension/block.rs).
+
+    Each block has a savepoint, even the outermost one. Releasing it proves that the transaction has not ended meanwhile.
+    """
 
     _depth = 0
     """The number of open blocks."""
@@ -59,13 +63,6 @@ class Transactions(sqlite3.Connection):
         self._interrupts += 1
         super().interrupt()
 
-    if not TYPE_CHECKING:  # where it would hide mistyped names
-
-        def __setattr__(self, name: str, value: object) -> None:
-            if (name == "isolation_level" and value is None) or (name == "autocommit" and value is True):
-                self._refuse_in_block(f"{name} = {value}")
-            super().__setattr__(name, value)
-
     def _outcomes(self) -> tuple[int, int]:
         """Returns the numbers of possible commits and of lost transactions so far."""
         commits, losses = (ask(self, "dqlitepy_outcomes") or "0 0").split()
@@ -74,10 +71,13 @@ class Transactions(sqlite3.Connection):
     def _was_only_lost(self, earlier_commits: int, earlier_losses: int) -> bool:
         with suppress(sqlite3.Error):
             commits, losses = self._outcomes()
-            # The numbers say nothing about attached databases, which follow main (0) and temp (1).
-            is_alone = all(row[0] < 2 for row in sqlite3.Cursor(self).execute("PRAGMA database_list").fetchall())
-            return is_alone and commits == earlier_commits and losses > earlier_losses
+            # The numbers say nothing about attached databases.
+            return not attached_to(self) and commits == earlier_commits and losses > earlier_losses
         return False
+
+    def _reopens(self) -> bool:
+        """With autocommit=False, a transaction is always open."""
+        return getattr(self, "autocommit", None) is False
 
     def _block(self) -> Generator[Self, None, None]:
         if self._depth:
@@ -85,11 +85,9 @@ class Transactions(sqlite3.Connection):
                 raise sqlite3.ProgrammingError("another thread is inside transaction(): give each thread its own connection")
             yield from self._savepoint()
             return
-        # With autocommit=False, a transaction is always open.
-        reopens = getattr(self, "autocommit", None) is False
         if self.in_transaction:
             # total_changes does not count a change of the schema.
-            if not reopens or self.total_changes != self._settled_changes or ask(self, "dqlitepy_is_writing") == "1":
+            if not self._reopens() or self.total_changes != self._settled_changes or ask(self, "dqlitepy_is_writing") == "1":
                 raise sqlite3.ProgrammingError("a transaction is open: call commit() or rollback() before transaction()")
             self.execute("COMMIT")
         is_ours = True
@@ -100,15 +98,19 @@ class Transactions(sqlite3.Connection):
                 is_ours = False
                 raise
             self._thread = threading.get_ident()
+            self._refuse_commits(True)
             yield from self._savepoint()
+            self._refuse_commits(False)
             self.execute("COMMIT")
-        except BaseException:
+        except BaseException as error:
+            if isinstance(error, sqlite3.OperationalError):  # perhaps from a call that adds no cause, such as backup()
+                add_cause(error, self)
             if is_ours:
-                self._abandon()
+                self._abandon(ends_block=True)
             raise
         finally:
-            if reopens:
-                with suppress(sqlite3.ProgrammingError):
+            with suppress(sqlite3.ProgrammingError):
+                if self._reopens():
                     self._settled_changes = self.total_changes
                     if not self.in_transaction:
                         self.execute("BEGIN")
@@ -124,7 +126,7 @@ class Transactions(sqlite3.Connection):
                 self.execute(f"RELEASE {name}")
             except sqlite3.OperationalError as error:
                 if str(error).startswith("no such savepoint"):
-                    raise _ended_in_block() from None
+                    raise sqlite3.OperationalError(_ENDED) from None
                 raise
         except BaseException:
             if depth:
@@ -140,53 +142,32 @@ class Transactions(sqlite3.Connection):
         except sqlite3.Error:
             self._abandon()  # the outer block must not commit the changes of this one
 
-    def _abandon(self) -> None:
-        """Rolls back. If SQLite refuses that, closes the connection, because its next commit would store half a block.
+    def _abandon(self, *, ends_block: bool = False) -> None:
+        """Rolls back. If SQLite refuses that, closes the connection, which would otherwise keep the changes and the write lock.
 
         After interrupt(), SQLite refuses every statement while a cursor has unread rows.
         """
         # The block's own error says more, and a closed connection cannot commit.
         with suppress(sqlite3.ProgrammingError):
             try:
-                if self.in_transaction:
-                    self.execute("ROLLBACK")
+                if not self.in_transaction:
+                    self.execute("BEGIN")  # adopts the writes of an open blob or cursor, which would commit when that closes
+                self.execute("ROLLBACK")
+                if ends_block:
+                    self._refuse_commits(False)
             except sqlite3.DatabaseError:
-                if self.in_transaction:
-                    self.close()
+                self.close()
 
-    def _while_open(self, value: T) -> T:
-        """Returns `value`, or raises if the open block has lost its transaction."""
-        if not self.in_transaction:
-            raise _ended_in_block()
-        return value
-
-    def _check_statement(self, sql: object) -> None:
-        """Precedes each statement inside a block."""
-        if not self.in_transaction:
-            raise _ended_in_block()
-        if isinstance(sql, str) and kind_of(sql).verb in ("COMMIT", "END"):
-            self._refuse_in_block("COMMIT")
-
-    def _check_script(self, script: object) -> None:
-        """Precedes each script inside a block. The statements after a script's ROLLBACK would commit one by one."""
-        if not self.in_transaction:
-            raise _ended_in_block()
-        commits_first = not isinstance(getattr(self, "autocommit", None), bool)
-        if commits_first or (isinstance(script, str) and ending_of(script)):
-            self._refuse_in_block("executescript()")
-
-    def _roll_block_back(self) -> None:
-        """With autocommit=True the standard module ignores a rollback, so the block would commit the unwanted changes."""
-        if self._depth and getattr(self, "autocommit", None) is True:
-            self._abandon()
+    def _refuse_commits(self, refuses: bool) -> None:
+        try:
+            ask_extension(self, f"dqlitepy_block = {refuses:d}")
+        except sqlite3.Error:
+            self.close()  # the PRAGMA acts when it is prepared, so the statement that stays in the cache might do nothing
+            raise
 
     def _refuse_in_block(self, call: str) -> None:
+        """Names the call, where the extension would report an I/O error."""
         if self._depth:
             raise sqlite3.ProgrammingError(
                 f"{call} would commit a part of transaction(): leave it out, or move it after the block"
             )
-
-
-def _ended_in_block() -> sqlite3.OperationalError:
-    """Returns the error for the remaining statements of such a block, each of which would otherwise commit by itself."""
-    return sqlite3.OperationalError("an error, a rollback or a COMMIT has ended the transaction inside transaction()")

@@ -1,0 +1,54 @@
+//! Refuses the commits of a connection between `PRAGMA dqlitepy_block=1` and `PRAGMA dqlitepy_block=0`.
+//!
+//! Python's `transaction()` relies on this. Many calls of a driver can commit, and a backup even bypasses SQLite's commit hook, but
+//! every commit passes the file. The refusal covers all replicated databases of the connection, also those attached later.
+
+use std::ptr;
+
+use parking_lot::Mutex;
+
+use super::connection::Connection;
+use super::state::Inner;
+use crate::error::{Error, Result};
+use crate::extension::File;
+use crate::fork::PerProcess;
+
+/// The open blocks, as the addresses of their connection and of the state of the file that got the PRAGMA.
+static OPEN: PerProcess<Mutex<Vec<(usize, usize)>>> = PerProcess::new();
+
+fn is_open(connection: &Connection) -> bool {
+    let address = connection.sole_user();
+    OPEN.get().lock().iter().any(|(owner, _)| Some(*owner) == address)
+}
+
+/// Runs the PRAGMA, and returns whether a block is open afterwards.
+pub(super) fn pragma(inner: &Inner, value: Option<&str>) -> Result<bool> {
+    match (value, inner.connection.sole_user()) {
+        (None, _) => {}
+        (Some("1"), Some(connection)) => {
+            forget(inner);
+            OPEN.get().lock().push((connection, ptr::from_ref(inner).addr()));
+        }
+        (Some("0"), Some(connection)) => OPEN.get().lock().retain(|(owner, _)| *owner != connection),
+        _ => return Err(Error::invalid("dqlitepy_block takes 0 or 1, and needs a private cache")),
+    }
+    Ok(is_open(&inner.connection))
+}
+
+/// Call it when the file closes, because a later connection may get the same address.
+pub(super) fn forget(inner: &Inner) {
+    let address = ptr::from_ref(inner).addr();
+    OPEN.get().lock().retain(|(_, file)| *file != address);
+}
+
+/// Fails the transaction if SQLite is committing it inside a block. A rollback passes.
+pub(super) fn check(file: &mut File, connection: &Connection) -> Result<()> {
+    if !file.has_unsealed_commit() || !is_open(connection) {
+        return Ok(());
+    }
+    file.fail();
+    Err(Error::invalid(
+        "this would commit a part of transaction(), so it was rolled back: do not commit inside the block, and do not write after \
+         an error or a rollback has ended its transaction",
+    ))
+}
