@@ -169,7 +169,7 @@ pub(crate) fn exec_batch(
     let statement = sql.get();
     if sets.is_empty() {
         // No run will report an error in a text whose check was deferred.
-        if bulk::fits(&statement) {
+        if session.defers_prepare() && bulk::fits(&statement) {
             session.call_sql(sql.text(), |core, deadline| core.compile(&statement, deadline))?;
         }
         return begin_unless_open(session, begin).map(|()| 0);

@@ -41,6 +41,10 @@ impl SharedSession {
         Ok(())
     }
 
+    pub(in crate::db) fn defers_prepare(&self) -> bool {
+        self.defers_prepare.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn set_foreign_keys(&self, mode: ForeignKeyMode) -> Result<()> {
         self.check_open()?;
         *self.foreign_keys.lock() = mode;
