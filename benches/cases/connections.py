@@ -63,7 +63,8 @@ for _ in sys.stdin:
 
 def visit(x: Side, sql: str, suffix: str = "") -> int:
     with closing(x.open(suffix)) as db:
-        rows = count(db, sql)
+        cursor = db.execute(sql)
+        rows = len(cursor.fetchall()) if cursor.description else 0
         db.commit()
     return rows
 

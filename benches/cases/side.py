@@ -82,11 +82,12 @@ class Side:
         """Makes this database Django's default one, and returns its connection."""
         settings, connections = import_module("django.conf").settings, import_module("django.db").connections
         self.db(*script)
+        name = self.path if self.is_plain else self.name
         if not settings.configured:
             engine = "django.db.backends.sqlite3" if self.is_plain else "libdqlitepy.django"
-            settings.configure(DATABASES={"default": {"ENGINE": engine, "NAME": self.path, "OPTIONS": dict(self.keys)}})
+            settings.configure(DATABASES={"default": {"ENGINE": engine, "NAME": name, "OPTIONS": dict(self.keys)}})
             import_module("django").setup()
-        connections["default"].settings_dict["NAME"] = self.path
+        connections["default"].settings_dict["NAME"] = name
         self.stack.callback(connections["default"].close)
         return connections["default"]
 
