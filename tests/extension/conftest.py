@@ -7,9 +7,16 @@ from .hosts import marker
 
 
 @pytest.fixture(scope="session")
-def node(tmp_path_factory):
-    """The settings of a node in this process."""
+def default_node(tmp_path_factory):
     return {"address": support.free_address(), "dir": tmp_path_factory.mktemp("node")}
+
+
+@pytest.fixture
+def node(request, default_node, tmp_path):
+    """The settings of a node in this process. A parameter names the storage mode of a new one."""
+    if mode := getattr(request, "param", None):
+        return {"address": support.free_address(), "dir": tmp_path / "node", "storage": mode}
+    return default_node
 
 
 @pytest.fixture

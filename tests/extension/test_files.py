@@ -13,6 +13,9 @@ from support.seeds import chosen_seed
 
 from .hosts import connect, marker, one
 
+# File mode has higher limits.
+in_memory_mode = pytest.mark.parametrize("node", ["memory"], indirect=True)
+
 
 @pytest.fixture
 def db(path):
@@ -97,12 +100,13 @@ def test_a_cursor_keeps_its_state_while_others_and_its_own_connection_commit(pat
     assert one(db, "SELECT count(*) FROM t") == 9
 
 
+@in_memory_mode
 def test_a_cursor_beyond_the_limit_fails_with_its_cause(db, session):
     fill(db, 3000)
     db.execute("PRAGMA cache_size = 5")
     session.execute("UPDATE t SET a = randomblob(3000)")
     cursor = db.execute("SELECT length(a) FROM t")
-    for _ in range(6):
+    for _ in range(10):  # 64 MiB, and twice the database's size for an open read
         session.execute("UPDATE t SET a = randomblob(3000)")
     with pytest.raises(sqlite3.OperationalError, match="disk I/O error"):
         cursor.fetchall()
@@ -273,6 +277,7 @@ def test_wrong_uris_and_conflicting_settings_fail(path, db, node, tmp_path):
         assert cause in one(wrong, "PRAGMA dqlitepy_error")
 
 
+@in_memory_mode
 def test_a_transaction_beyond_the_limit_changes_nothing(db):
     with pytest.raises(sqlite3.OperationalError, match="full"):
         db.execute("INSERT INTO t(a) VALUES (zeroblob(490 << 20))")

@@ -58,8 +58,9 @@ class World:
         """A setting of the handles. The extension has 0, and may run the node only if they agree."""
         self.keys, self.model, self.counts = itertools.count(), {}, Counter()
         origin(FUNCTIONS)
-        for address in self.addresses * 3:
-            self.open(address)
+        # A new cluster has no leader until all its hosts run.
+        for process in [self.start(address) for address in self.addresses * 3]:
+            process("connect()")
         with db.Client(self.addresses) as client:
             wait_until(lambda: [member.role for member in client.cluster()] == [db.VOTER] * hosts, 30)
         first = self.any()
@@ -71,11 +72,15 @@ class World:
         return self.random.choice(list(self.hosts))
 
     def open(self, address):
+        self.start(address)("connect()")
+
+    def start(self, address):
         process = self.origin.fork()
         options = f"cluster={self.addresses}, weight={self.weight}, shared=True"
         process(f"node = db.Node({address!r}, {str(self.work / address)!r}, {options})")
-        process("node.start(); connect()")
+        process("node.start()")
         self.hosts[process] = address
+        return process
 
     def open_extension(self):
         address, self.extension = self.addresses[0], self.origin.fork()
