@@ -8,12 +8,11 @@ use std::ptr;
 use parking_lot::Mutex;
 
 use super::connection::Connection;
-use super::state::Inner;
 use crate::error::{Error, Result};
 use crate::extension::File;
 use crate::fork::PerProcess;
 
-/// The open blocks, as the addresses of their connection and of the state of the file that got the PRAGMA.
+/// The open blocks, as the addresses of their connection and of the `Connection` of the file that got the PRAGMA.
 static OPEN: PerProcess<Mutex<Vec<(usize, usize)>>> = PerProcess::new();
 
 fn is_open(connection: &Connection) -> bool {
@@ -22,22 +21,22 @@ fn is_open(connection: &Connection) -> bool {
 }
 
 /// Runs the PRAGMA, and returns whether a block is open afterwards.
-pub(super) fn pragma(inner: &Inner, value: Option<&str>) -> Result<bool> {
-    match (value, inner.connection.sole_user()) {
+pub(super) fn pragma(host: &Connection, value: Option<&str>) -> Result<bool> {
+    match (value, host.sole_user()) {
         (None, _) => {}
         (Some("1"), Some(connection)) => {
-            forget(inner);
-            OPEN.get().lock().push((connection, ptr::from_ref(inner).addr()));
+            forget(host);
+            OPEN.get().lock().push((connection, ptr::from_ref(host).addr()));
         }
         (Some("0"), Some(connection)) => OPEN.get().lock().retain(|(owner, _)| *owner != connection),
         _ => return Err(Error::invalid("dqlitepy_block takes 0 or 1, and needs a private cache")),
     }
-    Ok(is_open(&inner.connection))
+    Ok(is_open(host))
 }
 
 /// Call it when the file closes, because a later connection may get the same address.
-pub(super) fn forget(inner: &Inner) {
-    let address = ptr::from_ref(inner).addr();
+pub(super) fn forget(host: &Connection) {
+    let address = ptr::from_ref(host).addr();
     OPEN.get().lock().retain(|(_, file)| *file != address);
 }
 

@@ -118,7 +118,7 @@ unsafe extern "C" fn close(file: *mut RawFile) -> c_int {
     }
     let _ = caught(|| {
         joint_commit::leave(&mut inner);
-        block::forget(&inner);
+        block::forget(&inner.connection);
         drop(inner);
         Ok(())
     });
@@ -270,7 +270,7 @@ unsafe extern "C" fn control(file: *mut RawFile, operation: c_int, argument: *mu
                 return code::OK;
             }
             if name.as_deref() == Some("dqlitepy_block") {
-                let answer = caught(|| block::pragma(inner, value.as_deref()));
+                let answer = caught(|| block::pragma(&inner.connection, value.as_deref()));
                 *words = api.copy(
                     answer
                         .as_ref()
