@@ -508,32 +508,39 @@ static void failure_domains(void)
 	end_all();
 }
 
+static const unsigned node_weights[] = { 0, 1, 2, 9, 5 };
+
 static void weighted(dqlitepy_handle node, int i)
 {
-	static const unsigned weights[] = { 0, 0, 0, 9, 5 };
-	CHECK_OK(dqlitepy_node_set_weight(node, weights[i]));
+	CHECK_OK(dqlitepy_node_set_weight(node, node_weights[i]));
 	CHECK_OK(dqlitepy_node_set_standbys(node, 0));
 }
 
-static int fifth_votes(void *data)
+static int lighter_votes(void *lighter)
 {
 	int roles[MOST];
-	(void)data;
-	return ask_roles(roles) && roles[4] == DQLITEPY_VOTER && count(roles, DQLITEPY_VOTER) == 3;
+	return ask_roles(roles) && roles[*(int *)lighter] == DQLITEPY_VOTER && count(roles, DQLITEPY_VOTER) == 3;
 }
 
-/* When a voter is gone, the lighter one of the others takes its place. */
+/* When a voter is gone, the lighter one of the others takes its place. The order of the joins decides which nodes vote at first. */
 static void weights(void)
 {
 	struct mix want = { 3, 0, 2 };
-	int roles[MOST];
+	int roles[MOST], gone = -1, lighter = -1;
 	start_all(5, weighted);
 	WAIT_UNTIL(20, is_mixed, &want);
-	CHECK(ask_roles(roles) && roles[3] == DQLITEPY_SPARE && roles[4] == DQLITEPY_SPARE);
-	int gone = leader() == 1 ? 2 : 1;
+	int leading = leader();
+	CHECK(ask_roles(roles));
+	for (int i = 0; i < 5; i++) {
+		if (roles[i] == DQLITEPY_VOTER && i != leading)
+			gone = i;
+		if (roles[i] == DQLITEPY_SPARE && (lighter < 0 || node_weights[i] < node_weights[lighter]))
+			lighter = i;
+	}
+	CHECK(gone >= 0 && lighter >= 0);
 	dqlitepy_node_destroy(cluster.nodes[gone]);
 	cluster.nodes[gone] = 0;
-	WAIT_UNTIL(25, fifth_votes, NULL);
+	WAIT_UNTIL(25, lighter_votes, &lighter);
 	end_all();
 }
 
