@@ -26,9 +26,9 @@ SHORT_FIRST_PART, MORE = 1 << 3, 216
 
 
 @contextmanager
-def connected(folder, way, **options):
+def connected(folder, way, address=None, **options):
     """Yields a connection to a new node, and a second one in the node's process."""
-    address, bind = support.free_address(), support.free_address()
+    address, bind = address or support.free_address(), support.free_address()
     with ExitStack() as stack:
         if way in ("process", "socket"):
             bind = address
@@ -49,11 +49,16 @@ def first(db, sql, values=()):
 
 @pytest.mark.parametrize("begin", ["", "BEGIN", "BEGIN IMMEDIATE", "BEGIN READ ONLY"])
 @pytest.mark.parametrize("way", ["process", "socket"])
-def test_an_abandoned_read_gets_few_rows_until_it_is_read_whole(tmp_path, way, begin):
+def test_an_abandoned_read_gets_few_rows_until_it_is_read_whole(tmp_path, address, way, begin):
+    # The process's own counters would include the requests by which `metrics` asks the shared nodes of earlier tests.
+    names = ("node_received_bytes", "node_connections")
+    if way == "socket":
+        names = ("node_served_sent_bytes", "node_served_connections")
+
     def traffic(work):
-        before = [metric(it) for it in ("received_bytes", "sent_bytes", "connections")]
+        before = [metric(it, address=address) for it in names]
         work()
-        return [metric(it) - old for it, old in zip(("received_bytes", "sent_bytes", "connections"), before, strict=True)]
+        return [metric(it, address=address) - old for it, old in zip(names, before, strict=True)]
 
     def read_all():
         assert [row[0] for row in db.execute(FROM_KEY, [0])] == list(range(1, 3001))
@@ -61,14 +66,15 @@ def test_an_abandoned_read_gets_few_rows_until_it_is_read_whole(tmp_path, way, b
     def read_firsts():
         assert [first(db, FROM_KEY, [key])[0] for key in range(20)] == list(range(1, 21))
 
-    with connected(tmp_path, way) as (db, _):
+    with connected(tmp_path, way, address) as (db, _):
         db.executescript(begin)
         read_all()
-        _, one_request, _ = traffic(read_all)
+        usual_parts = traffic(read_all)[0]
         read_firsts()
-        received, _, connections = traffic(read_firsts)
-        assert received < 20 * 5000 and connections == 0
-        assert traffic(read_all)[1] > one_request == traffic(read_all)[1]
+        received, connections = traffic(read_firsts)
+        assert 0 < received < 20 * 5000 and connections == 0
+        # The short first part costs one more header, but only once.
+        assert traffic(read_all)[0] > usual_parts == traffic(read_all)[0]
 
 
 @pytest.mark.parametrize("rest", ["", "WHERE n < 9000"], ids=["endless rows", "endless search"])
