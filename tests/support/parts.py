@@ -16,6 +16,7 @@ ALWAYS_IN_CI = (
     "bindings/python/tests/test_empty_replay_model.py",
     "bindings/python/tests/test_held_leases.py::test_random_grants",
     "bindings/python/tests/test_joined_inserts.py",
+    "bindings/python/tests/test_owner_model.py",
     "bindings/python/tests/test_random_calls.py::test_random_programs_in_a_cluster[Driver",
     "bindings/python/tests/test_shared_model.py",
     "bindings/python/tests/test_turns_model.py",
@@ -56,6 +57,14 @@ ALWAYS_IN_CI = (
     "bindings/python/tests/test_open_hosts.py",
     "tests/program/test_check.py",
     "tests/program/test_check_members.py",
+    # Stores and their heirs, deploys, and transactions that an early close or a failover could end.
+    "tests/program/test_store_heirs.py",
+    "tests/program/test_statements.py",
+    "bindings/python/tests/test_deploys.py",
+    "tests/extension/test_failover.py",
+    "tests/extension/test_module_transactions.py",
+    "tests/extension/test_old_pages.py",
+    "tests/library/test_early_closes.py",
     # A race that no model meets reliably.
     "tests/run/test_mount_edges.py::test_an_open_during_another_hosts_removal",
     "tests/library/test_commit_order.py",
