@@ -240,6 +240,22 @@ test("old orphans that a migration removes excuse no new ones", async () => {
   await client.batch(["ALTER TABLE toy RENAME TO archive", TABLES[2] as string], "migration");
 });
 
+test("a migration cannot take the uniqueness from a column that others refer to", async () => {
+  const client = await fresh();
+  await client.batch([...TABLES, ...FILL, "CREATE TABLE card (name REFERENCES owner (name))", "INSERT INTO card VALUES ('Ada')"]);
+  const steps = rebuild("owner", 0).map((step) => step.replace(" UNIQUE", ""));
+  await assert.rejects(client.batch(steps, "migration"), { ...BROKEN_KEY, message: /in card .*not unique/ });
+  await client.execute("INSERT INTO card VALUES ('Ada')");
+  await client.batch([...steps, "CREATE UNIQUE INDEX names ON owner (name)"], "migration");
+});
+
+test("old orphans excuse none in a table that gets its first foreign key", async () => {
+  const client = await fresh({ pragmas: { foreign_keys: false } });
+  await client.batch([...TABLES, "INSERT INTO toy VALUES (7)", "CREATE TABLE card (a)", "INSERT INTO card VALUES (1)"]);
+  const steps = ["DROP TABLE toy", "ALTER TABLE card ADD COLUMN owner REFERENCES owner", "UPDATE card SET owner = 9"];
+  await assert.rejects(client.batch(steps, "migration"), { ...BROKEN_KEY, message: /card/ });
+});
+
 test("a migration's check does not wait behind the writers that wait for its lock", async () => {
   const client = await fresh({ pragmas: { foreign_keys: false, busy_timeout: 20_000 }, concurrency: 1 });
   await client.batch([...TABLES, "INSERT INTO toy VALUES (7)"]);

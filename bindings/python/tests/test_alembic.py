@@ -140,7 +140,46 @@ def test_a_foreign_key_to_a_column_that_is_not_unique(node, connection, database
     assert connection.execute("SELECT * FROM letter, invoice").fetchall() == [("Ada", 1), ("Ada", 2)]
     connection.begin(foreign_keys=False)
     connection.execute("DELETE FROM customer")
-    with pytest.raises(connection.IntegrityError, match=r"refer to nothing \(2\), in invoice\."):  # others are still checked
+    with pytest.raises(connection.IntegrityError, match=r"refer to nothing \(3\), in invoice, letter\."):
+        connection.commit()
+
+
+OLD_ORPHANS = """
+PRAGMA foreign_keys = OFF;
+CREATE TABLE owner (id INTEGER PRIMARY KEY, name TEXT COLLATE NOCASE, town);
+CREATE UNIQUE INDEX place ON owner (name, town);
+CREATE TABLE pet (owner REFERENCES owner);
+CREATE TABLE "a ""card" (owner REFERENCES owner, name, town, FOREIGN KEY (name, town) REFERENCES owner (NAME, town));
+CREATE TABLE toy (box REFERENCES absent);
+CREATE TABLE loose (owner);
+CREATE TABLE odd (owner REFERENCES owner (absent));
+INSERT INTO owner VALUES (1, 'Ada', 'London'), (2, '7', 'Rome');
+INSERT INTO pet VALUES (1);
+INSERT INTO "a ""card" VALUES ('2', 'ADA', 'London'), (NULL, 7, 'Rome'), (NULL, 'nobody', NULL), (9, NULL, NULL);
+INSERT INTO toy VALUES (1), (2), (3);
+INSERT INTO loose VALUES (9);
+INSERT INTO odd VALUES (9);
+"""
+
+
+@pytest.mark.parametrize(
+    ("script", "refused"),
+    [
+        ("DELETE FROM toy; UPDATE pet SET owner = 9", "pet"),
+        ("DROP TABLE toy; UPDATE pet SET owner = 9", "pet"),
+        ("DROP TABLE toy; ALTER TABLE loose ADD COLUMN pet REFERENCES owner; UPDATE loose SET pet = 9", "loose"),
+        ("DROP INDEX place; UPDATE owner SET town = 'Paris' WHERE id = 1", 'a "card'),
+        ('DROP INDEX place; UPDATE "a ""card" SET owner = 8 WHERE owner IS NULL', 'a "card'),
+        ("DROP INDEX place", None),  # a later revision may create the index again
+        ("ALTER TABLE toy RENAME TO ball; ALTER TABLE owner RENAME TO keeper", None),
+        ("ALTER TABLE toy RENAME TO archive; CREATE TABLE toy (box REFERENCES absent)", None),
+    ],
+)
+def test_a_migration_tolerates_only_old_orphans(connection, script, refused):
+    connection.executescript(OLD_ORPHANS)
+    connection.begin(foreign_keys=False)
+    connection.executescript(script)
+    with pytest.raises(connection.IntegrityError, match=rf", in {refused}\.") if refused else nullcontext():
         connection.commit()
 
 
