@@ -491,3 +491,14 @@ def test_the_rollback_after_a_failed_commit_leaves_another_threads_transaction_a
         node.rollback()
         pool.submit(node.commit).result()
     assert node.query("SELECT a FROM t") == [{"a": 1}]
+
+
+@pytest.mark.parametrize("name", ["order", "Ada's table", "a :b", "x' OR name = 't", "t) --"])
+def test_reflection_takes_a_name_as_text(node, engine, name):
+    assert (sa.inspect(engine).has_table(name), sa.inspect(engine).get_columns(name)) == (False, [])
+    node.exec(f'CREATE TABLE "{name}" (id INTEGER PRIMARY KEY, note TEXT NOT NULL DEFAULT 7)')
+    assert sa.inspect(engine).has_table(name)
+    assert [{**it, "type": str(it["type"])} for it in sa.inspect(engine).get_columns(name)] == [
+        {"name": "id", "type": "INTEGER", "nullable": True, "default": None, "primary_key": True},
+        {"name": "note", "type": "TEXT", "nullable": False, "default": "7", "primary_key": False},
+    ]

@@ -1,4 +1,4 @@
-"""Gives dqlitepy's dialect for SQLAlchemy transactions. The first change begins one, as in the dialect for sqlite3."""
+"""Corrects dqlitepy's dialect for SQLAlchemy. The first change begins a transaction, as in the dialect for sqlite3."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import contextlib
 import functools
 import sys
 import weakref
+from collections.abc import Callable
 from typing import Any
 
 from sqlalchemy import event
@@ -19,6 +20,8 @@ _AUTOCOMMIT, _SERIALIZABLE = "AUTOCOMMIT", "SERIALIZABLE"
 
 class Dialect:
     """Overrides methods of dqlitepy's class. It notes `_isolation_level` and `_changed_by` on the DB-API connections."""
+
+    _resolve_type: Callable[[str], Any]
 
     @classmethod
     def engine_created(cls, engine: Any) -> None:
@@ -70,6 +73,24 @@ class Dialect:
     def is_disconnect(self, e: Exception, connection: Any, cursor: Any) -> bool:
         """Has the pool replace a connection that a restart of the node has made useless."""
         return connection is not None and bool(_unwrapped(connection)._session.is_beyond_repair())
+
+    def has_table(self, connection: Any, table_name: str, schema: str | None = None, **_: Any) -> bool:
+        """dqlitepy pastes the name into its SQL, here and in get_columns."""
+        sql = "SELECT name FROM sqlite_master WHERE type = 'table' AND name = ?"
+        return bool(connection.exec_driver_sql(sql, (str(table_name),)).all())
+
+    def get_columns(self, connection: Any, table_name: str, schema: str | None = None, **_: Any) -> list[dict[str, Any]]:
+        columns = connection.exec_driver_sql("SELECT * FROM pragma_table_info(?)", (str(table_name),))
+        return [
+            {
+                "name": name,
+                "type": self._resolve_type(kind),
+                "nullable": not required,
+                "default": value,
+                "primary_key": bool(key),
+            }
+            for _, name, kind, required, value, key in columns
+        ]
 
     def _begin(self, cursor: Any, statement: str, context: Any) -> None:
         connection = cursor.connection
