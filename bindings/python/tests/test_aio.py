@@ -30,6 +30,11 @@ def within(node, database):
 
 
 @pytest.mark.smoke
+@pytest.mark.parametrize("name", ["Connection", "Cursor"])
+def test_the_classes_have_the_names_of_the_blocking_ones(name):
+    assert {it for it in dir(getattr(db, name)) if it[0] != "_"} - set(dir(getattr(aio, name))) == set()
+
+
 def test_statements_and_rows(within):
     async def test(connection):
         await connection.execute("CREATE TABLE t (id INTEGER PRIMARY KEY, a)")
