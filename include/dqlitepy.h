@@ -10,7 +10,7 @@
  *        to read       dqlitepy_session_query_values, dqlitepy_rows_step, dqlitepy_rows_row, dqlitepy_rows_close
  *        to end        dqlitepy_session_close, dqlitepy_shutdown
  *        for errors    dqlitepy_last_error, dqlitepy_free
- *   2. Applications: prepared statements, leases, pools, queues for event loops, and requests for drivers
+ *   2. Applications: prepared statements, leases, connection pools, queues for event loops, and requests for drivers
  *   3. The Go shim's functions, for the package dqlitepy. They also create the nodes and clients of the next group
  *   4. Administration: options of nodes, members, backups, metrics and TLS
  *   5. For the program dqlitepy: pages and data directories
@@ -241,7 +241,7 @@ extern "C" {
 #define DQLITEPY_EXCLUSIVE 2
 
 /**
- * Transaction mode: only reads, from one snapshot of the database. Since 0.2.0.
+ * Transaction mode: only reads, from one state of the database. Since 0.2.0.
  */
 #define DQLITEPY_READ_ONLY 3
 
@@ -674,7 +674,7 @@ typedef struct {
 typedef int (*dqlitepy_progress_callback)(void *data, uint64_t done, uint64_t total);
 
 /**
- * A run of consecutive pages from one snapshot of a database. Pages have 4096 bytes and are numbered from 1.
+ * A run of consecutive pages from one state of a database. Pages have 4096 bytes and are numbered from 1.
  *
  * @since 0.2.0
  */
@@ -684,12 +684,12 @@ typedef struct {
    */
   uint64_t size;
   /**
-   * The id of the database's change history. Together with `index` it forms this snapshot's version. Pass both to the next
+   * The id of the database's change history. Together with `index` it forms this state's version. Pass both to the next
    * dqlitepy_session_read_pages to get only the pages that have changed.
    */
   uint64_t lineage;
   /**
-   * The index of the last Raft log entry that is included in the snapshot from which these pages come.
+   * The index of the last Raft log entry that is included in the state from which these pages come.
    */
   uint64_t index;
   /**
@@ -950,18 +950,6 @@ int dqlitepy_rows_close(dqlitepy_handle rows);
 int dqlitepy_session_run_transaction(dqlitepy_handle session,
                                      dqlitepy_transaction_callback callback,
                                      void *data);
-
-/**
- * Does the same as dqlitepy_session_run_transaction.
- *
- * @param session as for dqlitepy_session_run_transaction
- * @param callback runs the statements
- * @param data is passed to the callback; may be NULL
- * @note Blocks as dqlitepy_session_run_transaction.
- * @return as dqlitepy_session_run_transaction
- * @since 0.9.0
- */
-int dqlitepy_session_run_exclusive(dqlitepy_handle session, dqlitepy_transaction_callback callback, void *data);
 
 /**
  * Closes a session. An open transaction is rolled back.
@@ -1279,7 +1267,7 @@ int dqlitepy_session_prepare(dqlitepy_handle session,
  * transaction's first read. The code is DQLITEPY_SQL + 5 (extended code 517). Begin the transaction again in that case.
  *
  * dqlitepy_session_set_read_mode can let the node of this process answer reads. A DQLITEPY_READ_ONLY transaction then reads one
- * snapshot of that node's own copy, without the leader. The node may end the transaction at its memory limit,
+ * state of that node's own copy, without the leader. The node may end the transaction at its memory limit,
  * because it keeps the pages that others replace while the transaction is open. Writes in the transaction
  * fail with DQLITEPY_SQL + 8. The SQL equivalent of DQLITEPY_READ_ONLY is BEGIN READ ONLY.
  *
@@ -1633,6 +1621,18 @@ int dqlitepy_session_restrict(dqlitepy_handle session,
  */
 int dqlitepy_session_set_idle_lock_timeout(dqlitepy_handle session,
                                            unsigned int msecs);
+
+/**
+ * Is another name of dqlitepy_session_run_transaction.
+ *
+ * @param session as for dqlitepy_session_run_transaction
+ * @param callback runs the statements
+ * @param data is passed to the callback; may be NULL
+ * @note Blocks as dqlitepy_session_run_transaction.
+ * @return as dqlitepy_session_run_transaction
+ * @since 0.9.0
+ */
+int dqlitepy_session_run_exclusive(dqlitepy_handle session, dqlitepy_transaction_callback callback, void *data);
 
 /**
  * Prepares a statement without asking the leader, as for dqlitepy_session_run_whole. Its run reports the errors in its text.
@@ -2088,6 +2088,26 @@ int dqlitepy_rows_column_info(dqlitepy_handle rows,
                               dqlitepy_column *column_out);
 
 /**
+ * Returns the names of all columns in one call, and tells whether all rows have arrived.
+ *
+ * @param rows the rows
+ * @param names room for `room` strings, which are valid until the rows are closed. Further columns are left out
+ * @param types the same for the declared types, which are NULL for expressions; may be NULL
+ * @param room the length of both arrays
+ * @param columns_out receives the number of columns, which may exceed `room`
+ * @param complete_out receives 1 if all rows have arrived, so that no later call on them blocks, and otherwise 0
+ * @note Does not block.
+ * @return as dqlitepy_rows_column_info, but without `types` no descriptions are needed
+ * @since 0.10.0
+ */
+int dqlitepy_rows_head(dqlitepy_handle rows,
+                       const char **names,
+                       const char **types,
+                       uint64_t room,
+                       int *columns_out,
+                       int *complete_out);
+
+/**
  * Describes a statement under the present schema, without running it. Inside a transaction this counts as a read.
  *
  * @param statement the statement
@@ -2274,25 +2294,56 @@ int dqlitepy_session_resume(dqlitepy_handle session,
 /**
  * Provides a spare session, on which reads can run while this session is busy or inside another thread's transaction.
  *
- * The spare gets the session's cluster, certificate, PRAGMAs, restriction, fence, timeout, replay, column descriptions and limit of
- * results. Both share one read mode. The spare sees the session's commits in every mode, and waits for a write of unknown outcome.
- * Interrupting or closing the session ends the spare's calls too.
+ * The spare session gets the original's cluster, certificate, PRAGMAs, restriction, fence, timeout, replay, column descriptions and
+ * limit of results. Both share one read mode. The spare session sees the original's commits in every mode, and waits for a write of
+ * unknown outcome. Interrupting or closing the original ends the calls of both.
  *
- * Each call gives the spare the session's last_insert_rowid(). Its queries fail with DQLITEPY_MISUSE if they name changes(),
- * total_changes() or pragma_data_version. An idle session lends its connection to a spare that has none, and takes it back at its own
- * next call. If the spare is in use then, the session continues as after a lost connection.
+ * Each call gives the spare session the original's last_insert_rowid(). Its queries fail with DQLITEPY_MISUSE if they name changes(),
+ * total_changes() or pragma_data_version. An idle original lends its connection to a spare session that has none, and takes it back at
+ * its own next call. If the connection is in use then, the original continues as after a lost connection.
  *
  * @param session the session
- * @param earlier a spare from an earlier call, or 0. This call never closes it
+ * @param earlier a spare session from an earlier call, or 0. This call never closes it
  * @param spare_out receives `earlier` if that still has the session's settings, and otherwise a new session, which the caller
  *   closes with dqlitepy_session_close. It receives 0 on failure, and if the session has temporary objects or attached databases
- * @note Does not block, even during a call of another thread. The spare connects at its first statement.
+ * @note Does not block, even during a call of another thread. The spare session connects at its first statement.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_NOMEM, DQLITEPY_SHUTDOWN or DQLITEPY_STOPPED
  * @since 0.9.0
  */
 int dqlitepy_session_spare(dqlitepy_handle session,
                            dqlitepy_handle earlier,
                            dqlitepy_handle *spare_out);
+
+/**
+ * Lets the leader end the open transaction for another writer, if every change in it has failed.
+ *
+ * A driver that begins transactions implicitly calls this after a failed first change, because its user may never roll back. The offer
+ * lasts until a change succeeds. The leader ends the transaction once it has been idle for 2 s while another writer waits. Repeat the
+ * call before a statement if a second has passed: it fails once shorter pauses add up to 2 s.
+ *
+ * @param session the session
+ * @note Blocks as dqlitepy_session_exec.
+ * @return as dqlitepy_session_exec; roll back after a failure. DQLITEPY_MISUSE without such a transaction
+ * @since 0.10.0
+ */
+int dqlitepy_session_offer_lock(dqlitepy_handle session);
+
+/**
+ * Tells a driver what the first statement of a text does, without compiling it.
+ *
+ * @param sql the text
+ * @param sql_size its size in bytes, or a negative number if it ends with a NUL
+ * @param keyword_out receives the statement's keyword behind any WITH clause, in capitals, such as "SELECT" or "REPLACE". It is empty
+ *   if the text has no known one. The caller frees it with dqlitepy_free; NULL on failure
+ * @param flags_out receives a sum of DQLITEPY_SQL_ROWS and DQLITEPY_SQL_COUNTERS; may be NULL
+ * @note Does not block.
+ * @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_NOMEM
+ * @since 0.10.0
+ */
+int dqlitepy_sql_classify(const char *sql,
+                          int64_t sql_size,
+                          char **keyword_out,
+                          int *flags_out);
 
 /**
  * Runs any statement with its bound values, as dqlitepy_statement_query does, and also counts its changes for
@@ -2737,6 +2788,125 @@ int dqlitepy_queue_rows_more(dqlitepy_handle queue,
  */
 int dqlitepy_queue_rows_close(dqlitepy_handle queue, uint64_t token, dqlitepy_handle rows);
 
+/* ======== Applications - requests, for drivers ======== */
+
+/**
+ * Runs statements with their values, or begins or ends a transaction. docs/reference/requests.md has the formats and the rules.
+ *
+ * @param session the session
+ * @param number names the call for dqlitepy_session_cancel, and rises from call to call; 0 if it is never cancelled
+ * @param how one action, such as DQLITEPY_REQUEST_RUN, plus any flags
+ * @param request `size` bytes, which are read only during the call; may be NULL if `size` is 0
+ * @param size the number of bytes
+ * @param result_out receives the result, also after a failure. After a success `message` is the answer, of `tail` bytes, or NULL for
+ *   an empty one, and `handle` is 0 unless more rows follow. The caller frees `message` with dqlitepy_free, and closes `handle`
+ * @note Blocks as dqlitepy_session_exec.
+ * @return as dqlitepy_session_exec. For DQLITEPY_REQUEST_WHOLE as dqlitepy_session_run_whole, and `tail` is then the position of the
+ *   entry that has failed, from 1, or else 0
+ * @since 0.10.0
+ */
+int dqlitepy_session_request(dqlitepy_handle session,
+                             uint64_t number,
+                             int how,
+                             const void *request,
+                             uint64_t size,
+                             dqlitepy_completion *result_out);
+
+/**
+ * Returns the next rows after an answer whose `handle` was not 0, in the same format.
+ *
+ * @param rows that handle, which the caller still closes with dqlitepy_rows_close
+ * @param number as for dqlitepy_session_request
+ * @param result_out as for dqlitepy_session_request. Its `handle` is `rows` if still more follow, and otherwise 0
+ * @note Blocks as dqlitepy_rows_step, but not if dqlitepy_queue_rows_more has completed since the last answer.
+ * @return DQLITEPY_OK, or an error of dqlitepy_rows_step
+ * @since 0.10.0
+ */
+int dqlitepy_rows_answer(dqlitepy_handle rows, uint64_t number, dqlitepy_completion *result_out);
+
+/**
+ * Cancels the session's calls whose numbers are at most `number`, also those that have not begun.
+ *
+ * A running call ends as after dqlitepy_session_interrupt, and a later one returns DQLITEPY_INTERRUPTED without running. Calls with a
+ * higher number or with 0 are not affected, so a cancellation may also come too late.
+ *
+ * @param session the session
+ * @param number a number for dqlitepy_session_request or dqlitepy_rows_answer
+ * @note Does not block.
+ * @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
+ * @since 0.10.0
+ */
+int dqlitepy_session_cancel(dqlitepy_handle session,
+                            uint64_t number);
+
+/**
+ * Tells a driver whether to repeat a transaction, by the rules of dqlitepy_session_run_transaction.
+ *
+ * Call it after DQLITEPY_TRANSACTION_LOST and the DQLITEPY_REQUEST_ROLLBACK that follows, unless the user has cancelled a call.
+ *
+ * @param session the session
+ * @param attempts how often the transaction has run
+ * @param elapsed_ms the milliseconds since its first attempt began
+ * @param repeat_out receives 1 or 0
+ * @note Does not block.
+ * @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
+ * @since 0.10.0
+ */
+int dqlitepy_session_may_repeat(dqlitepy_handle session,
+                                unsigned int attempts,
+                                uint64_t elapsed_ms,
+                                int *repeat_out);
+
+/**
+ * Queues an asynchronous dqlitepy_session_request, whose `result_out` is the queue's result. Cancel it with dqlitepy_queue_cancel.
+ *
+ * @param queue the queue
+ * @param token is returned with the result
+ * @param session the session
+ * @param how as for dqlitepy_session_request
+ * @param request as for dqlitepy_session_request
+ * @param size the number of bytes
+ * @note Does not block.
+ * @return as described for dqlitepy_queue_open
+ * @since 0.10.0
+ */
+int dqlitepy_queue_session_request(dqlitepy_handle queue,
+                                   uint64_t token,
+                                   dqlitepy_handle session,
+                                   int how,
+                                   const void *request,
+                                   uint64_t size);
+
+/**
+ * Queues an asynchronous dqlitepy_open. The result's `handle` is the new session.
+ *
+ * A cancellation takes effect when the node has started, and leaves it running. Relative paths depend on the working directory at the
+ * time when the request runs.
+ *
+ * @param queue the queue
+ * @param token is returned with the result
+ * @param uri as for dqlitepy_open
+ * @note Does not block.
+ * @return as described for dqlitepy_queue_open
+ * @since 0.10.0
+ */
+int dqlitepy_queue_session_open_uri(dqlitepy_handle queue,
+                                    uint64_t token,
+                                    const char *uri);
+
+/**
+ * Returns a URI that keeps the present meaning of `uri` when the working directory changes.
+ *
+ * A pool calls this once, because its later sessions would otherwise begin an empty database in another directory.
+ *
+ * @param uri as for dqlitepy_open. Only its syntax is checked
+ * @param uri_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
+ * @note Does not block.
+ * @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_NOMEM
+ * @since 0.10.0
+ */
+int dqlitepy_absolute_uri(const char *uri, char **uri_out);
+
 /* ======== Applications - the SQLite extension ======== */
 
 /**
@@ -3134,205 +3304,6 @@ int dqlitepy_client_leader(dqlitepy_handle handle, char **address_out);
  * @since 0.1.0
  */
 int dqlitepy_client_cluster(dqlitepy_handle handle, char **json_out);
-
-/**
- * Sums up the statements that the cluster's members have run since their starts, by their text without literals.
- *
- * The result is a JSON object with two lists. `members` is that of dqlitepy_client_sessions, and names the members whose
- * statements are missing. `statements` has objects such as `{"kind": "statement", "text": "SELECT a FROM t WHERE id = ?", "calls":
- * 12, "rows": 12, "total_us": 310, "longest_us": 95, "waited_us": 0, "held_us": 0}`, the costliest first. `dqlitepy help statements`
- * explains the fields. With TLS the client needs a member's certificate.
- *
- * @param handle the client
- * @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
- * @note Blocks until the members have answered, for the client's timeout at most. Each follower has 3 s to answer.
- * @return as dqlitepy_client_sessions
- * @since 0.10.0
- */
-int dqlitepy_client_statements(dqlitepy_handle handle,
-                               char **json_out);
-
-/**
- * Asks one member for its metrics, in the JSON format of dqlitepy_node_metrics. With TLS the client needs a member's certificate.
- *
- * @param handle the client
- * @param address NUL-terminated UTF-8 "host:port" of the member
- * @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
- * @note Blocks until the member has answered, for the client's timeout at most.
- * @return DQLITEPY_MISUSE if the member runs go-dqlite; otherwise as dqlitepy_client_status
- * @since 0.10.0
- */
-int dqlitepy_client_member_metrics(dqlitepy_handle handle,
-                                   const char *address,
-                                   char **json_out);
-
-/**
- * Returns the names of all columns in one call, and tells whether all rows have arrived.
- *
- * @param rows the rows
- * @param names room for `room` strings, which are valid until the rows are closed. Further columns are left out
- * @param types the same for the declared types, which are NULL for expressions; may be NULL
- * @param room the length of both arrays
- * @param columns_out receives the number of columns, which may exceed `room`
- * @param complete_out receives 1 if all rows have arrived, so that no later call on them blocks, and otherwise 0
- * @note Does not block.
- * @return as dqlitepy_rows_column_info, but without `types` no descriptions are needed
- * @since 0.10.0
- */
-int dqlitepy_rows_head(dqlitepy_handle rows,
-                       const char **names,
-                       const char **types,
-                       uint64_t room,
-                       int *columns_out,
-                       int *complete_out);
-
-/**
- * Lets the leader end the open transaction for another writer, if every change in it has failed.
- *
- * A driver that begins transactions implicitly calls this after a failed first change, because its user may never roll back. The offer
- * lasts until a change succeeds. The leader ends the transaction once it has been idle for 2 s while another writer waits. Repeat the
- * call before a statement if a second has passed: it fails once shorter pauses add up to 2 s.
- *
- * @param session the session
- * @note Blocks as dqlitepy_session_exec.
- * @return as dqlitepy_session_exec; roll back after a failure. DQLITEPY_MISUSE without such a transaction
- * @since 0.10.0
- */
-int dqlitepy_session_offer_lock(dqlitepy_handle session);
-
-/**
- * Tells a driver what the first statement of a text does, without compiling it.
- *
- * @param sql the text
- * @param sql_size its size in bytes, or a negative number if it ends with a NUL
- * @param keyword_out receives the statement's keyword behind any WITH clause, in capitals, such as "SELECT" or "REPLACE". It is empty
- *   if the text has no known one. The caller frees it with dqlitepy_free; NULL on failure
- * @param flags_out receives a sum of DQLITEPY_SQL_ROWS and DQLITEPY_SQL_COUNTERS; may be NULL
- * @note Does not block.
- * @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_NOMEM
- * @since 0.10.0
- */
-int dqlitepy_sql_classify(const char *sql,
-                          int64_t sql_size,
-                          char **keyword_out,
-                          int *flags_out);
-
-/**
- * Runs statements with their values, or begins or ends a transaction. docs/reference/requests.md has the formats and the rules.
- *
- * @param session the session
- * @param number names the call for dqlitepy_session_cancel, and rises from call to call; 0 if it is never cancelled
- * @param how one action, such as DQLITEPY_REQUEST_RUN, plus any flags
- * @param request `size` bytes, which are read only during the call; may be NULL if `size` is 0
- * @param size the number of bytes
- * @param result_out receives the result, also after a failure. After a success `message` is the answer, of `tail` bytes, or NULL for
- *   an empty one, and `handle` is 0 unless more rows follow. The caller frees `message` with dqlitepy_free, and closes `handle`
- * @note Blocks as dqlitepy_session_exec.
- * @return as dqlitepy_session_exec. For DQLITEPY_REQUEST_WHOLE as dqlitepy_session_run_whole, and `tail` is then the position of the
- *   entry that has failed, from 1, or else 0
- * @since 0.10.0
- */
-int dqlitepy_session_request(dqlitepy_handle session,
-                             uint64_t number,
-                             int how,
-                             const void *request,
-                             uint64_t size,
-                             dqlitepy_completion *result_out);
-
-/**
- * Returns the next rows after an answer whose `handle` was not 0, in the same format.
- *
- * @param rows that handle, which the caller still closes with dqlitepy_rows_close
- * @param number as for dqlitepy_session_request
- * @param result_out as for dqlitepy_session_request. Its `handle` is `rows` if still more follow, and otherwise 0
- * @note Blocks as dqlitepy_rows_step, but not if dqlitepy_queue_rows_more has completed since the last answer.
- * @return DQLITEPY_OK, or an error of dqlitepy_rows_step
- * @since 0.10.0
- */
-int dqlitepy_rows_answer(dqlitepy_handle rows, uint64_t number, dqlitepy_completion *result_out);
-
-/**
- * Cancels the session's calls whose numbers are at most `number`, also those that have not begun.
- *
- * A running call ends as after dqlitepy_session_interrupt, and a later one returns DQLITEPY_INTERRUPTED without running. Calls with a
- * higher number or with 0 are not affected, so a cancellation may also come too late.
- *
- * @param session the session
- * @param number a number for dqlitepy_session_request or dqlitepy_rows_answer
- * @note Does not block.
- * @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
- * @since 0.10.0
- */
-int dqlitepy_session_cancel(dqlitepy_handle session,
-                            uint64_t number);
-
-/**
- * Tells a driver whether to repeat a transaction, by the rules of dqlitepy_session_run_transaction.
- *
- * Call it after DQLITEPY_TRANSACTION_LOST and the DQLITEPY_REQUEST_ROLLBACK that follows, unless the user has cancelled a call.
- *
- * @param session the session
- * @param attempts how often the transaction has run
- * @param elapsed_ms the milliseconds since its first attempt began
- * @param repeat_out receives 1 or 0
- * @note Does not block.
- * @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
- * @since 0.10.0
- */
-int dqlitepy_session_may_repeat(dqlitepy_handle session,
-                                unsigned int attempts,
-                                uint64_t elapsed_ms,
-                                int *repeat_out);
-
-/**
- * Queues an asynchronous dqlitepy_session_request, whose `result_out` is the queue's result. Cancel it with dqlitepy_queue_cancel.
- *
- * @param queue the queue
- * @param token is returned with the result
- * @param session the session
- * @param how as for dqlitepy_session_request
- * @param request as for dqlitepy_session_request
- * @param size the number of bytes
- * @note Does not block.
- * @return as described for dqlitepy_queue_open
- * @since 0.10.0
- */
-int dqlitepy_queue_session_request(dqlitepy_handle queue,
-                                   uint64_t token,
-                                   dqlitepy_handle session,
-                                   int how,
-                                   const void *request,
-                                   uint64_t size);
-
-/**
- * Queues an asynchronous dqlitepy_open. The result's `handle` is the new session.
- *
- * A cancellation takes effect when the node has started, and leaves it running. Relative paths depend on the working directory at the
- * time when the request runs.
- *
- * @param queue the queue
- * @param token is returned with the result
- * @param uri as for dqlitepy_open
- * @note Does not block.
- * @return as described for dqlitepy_queue_open
- * @since 0.10.0
- */
-int dqlitepy_queue_session_open_uri(dqlitepy_handle queue,
-                                    uint64_t token,
-                                    const char *uri);
-
-/**
- * Returns a URI that keeps the present meaning of `uri` when the working directory changes.
- *
- * A pool calls this once, because its later sessions would otherwise begin an empty database in another directory.
- *
- * @param uri as for dqlitepy_open. Only its syntax is checked
- * @param uri_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
- * @note Does not block.
- * @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_NOMEM
- * @since 0.10.0
- */
-int dqlitepy_absolute_uri(const char *uri, char **uri_out);
 
 /* ======== Administration - nodes ======== */
 
@@ -4089,6 +4060,37 @@ int dqlitepy_client_sessions(dqlitepy_handle handle,
                              char **json_out);
 
 /**
+ * Sums up the statements that the cluster's members have run since their starts, by their text without literals.
+ *
+ * The result is a JSON object with two lists. `members` is that of dqlitepy_client_sessions, and names the members whose
+ * statements are missing. `statements` has objects such as `{"kind": "statement", "text": "SELECT a FROM t WHERE id = ?", "calls":
+ * 12, "rows": 12, "total_us": 310, "longest_us": 95, "waited_us": 0, "held_us": 0}`, the costliest first. `dqlitepy help statements`
+ * explains the fields. With TLS the client needs a member's certificate.
+ *
+ * @param handle the client
+ * @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
+ * @note Blocks until the members have answered, for the client's timeout at most. Each follower has 3 s to answer.
+ * @return as dqlitepy_client_sessions
+ * @since 0.10.0
+ */
+int dqlitepy_client_statements(dqlitepy_handle handle,
+                               char **json_out);
+
+/**
+ * Asks one member for its metrics, in the JSON format of dqlitepy_node_metrics. With TLS the client needs a member's certificate.
+ *
+ * @param handle the client
+ * @param address NUL-terminated UTF-8 "host:port" of the member
+ * @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
+ * @note Blocks until the member has answered, for the client's timeout at most.
+ * @return DQLITEPY_MISUSE if the member runs go-dqlite; otherwise as dqlitepy_client_status
+ * @since 0.10.0
+ */
+int dqlitepy_client_member_metrics(dqlitepy_handle handle,
+                                   const char *address,
+                                   char **json_out);
+
+/**
  * Ends a session on any member: its statement fails, its transaction is rolled back, and its write lock is released.
  *
  * A commit that has reached the raft log completes. The session's client may connect again. With TLS, `handle` must use a
@@ -4395,7 +4397,7 @@ int dqlitepy_client_metrics(dqlitepy_handle handle, int format, char **text_out)
  * @param certificate the certificate, followed by its chain of intermediate certificates. If NULL, the environment variables
  *   DQLITEPY_TLS_CERT, DQLITEPY_TLS_KEY and DQLITEPY_TLS_CA apply. If they are not set either, TLS is not used
  * @param key its private key without a passphrase; a file must not be accessible to other users
- * @param pool the trusted certificates; NULL: those in `certificate`
+ * @param pool the certificate pool, which lists the trusted authorities; NULL: those in `certificate`
  * @note Blocks while the files are read.
  * @return DQLITEPY_OK or DQLITEPY_INVALID
  * @since 0.2.0
@@ -4528,7 +4530,7 @@ int dqlitepy_node_set_note(dqlitepy_handle handle, const char *text);
 /**
  * Reads the pages of the session's database that have changed since an earlier call, or all pages.
  *
- * All pages belong to one snapshot, which has everything that was committed before the call and nothing of an open transaction.
+ * All pages belong to one state, which has everything that was committed before the call and nothing of an open transaction.
  * The pages arrive in ascending order, and `take` is called at least once. The leader begins to track changed pages only when
  * this function is first called. It sends all pages again after a change of leader or a restart, and after the database was
  * deleted or restored.
@@ -4607,15 +4609,15 @@ int dqlitepy_session_read_pages_at(dqlitepy_handle session,
 int dqlitepy_pager_open(dqlitepy_handle node, const char *database, const char *fences, dqlitepy_handle *pager_out);
 
 /**
- * Raises or lowers a pager's lock. Raising it from 0 takes a snapshot, and lowering it discards the written pages.
+ * Raises or lowers a pager's lock. Raising it from 0 pins the present state, and lowering it discards the written pages.
  *
  * @param pager the pager
- * @param level 0 for no lock, 1 for a snapshot, or 2 for a snapshot with the cluster's write lock. Since 0.6.0, 3 raises
+ * @param level 0 for no lock, 1 to pin a state, or 2 to also take the cluster's write lock. Since 0.6.0, 3 raises
  *   the lock from 0 to 1 and reserves the write lock. After about 250 ms without level 2, the reservation yields to other writers
  * @param wait_ms how long to wait in the leader's queue for the write lock, in milliseconds; at most 10,000
  * @note Blocks for up to `wait_ms` and the default timeout of a node's calls.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT, DQLITEPY_SHUTDOWN, or
- *   DQLITEPY_SQL + 5 if another writer has the lock. SQLite's extended code is 517 if one has committed since the snapshot. After
+ *   DQLITEPY_SQL + 5 if another writer has the lock. SQLite's extended code is 517 if one has committed after that state. After
  *   an error the lock is as before.
  * @since 0.4.0
  */
@@ -4624,18 +4626,18 @@ int dqlitepy_pager_lock(dqlitepy_handle pager,
                         unsigned int wait_ms);
 
 /**
- * Reads consecutive pages of a pager's snapshot, with the pages that it has written. Pages beyond the end are zeros.
+ * Reads consecutive pages of a pager's pinned state, with the pages that it has written. Pages beyond the end are zeros.
  *
  * The header in page 1 has the database's size, and says that there is no WAL. Its change counter is the pager's own, and changes
  * whenever the content may have.
  *
- * @param pager a pager with a snapshot
+ * @param pager a pager with a lock
  * @param first_page the number of the first page, counted from 1
  * @param bytes receives the pages
  * @param size the room in `bytes`, a multiple of 4096
  * @note Blocks while pages are fetched, each time for up to the default timeout of a node's calls.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_MISUSE, DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT,
- *   DQLITEPY_SHUTDOWN or DQLITEPY_STALE (no node has the snapshot any more)
+ *   DQLITEPY_SHUTDOWN or DQLITEPY_STALE (no node has the pinned state any more)
  * @since 0.4.0
  */
 int dqlitepy_pager_read(dqlitepy_handle pager,
@@ -4661,7 +4663,7 @@ int dqlitepy_pager_write(dqlitepy_handle pager,
                          uint64_t size);
 
 /**
- * Commits the written pages, and lowers the lock to 1, also after an error. On success the snapshot includes the commit.
+ * Commits the written pages, and lowers the lock to 1, also after an error. On success the pinned state includes the commit.
  *
  * @param pager a pager with the write lock
  * @param database_pages the size of the database after the commit. Up to 4 GiB of new pages may be unwritten, and are zeros

@@ -40,7 +40,7 @@ public class Notes {
         int dqlitepy_rows_column_blob(long rows, int column, long[] data, long[] size);
         int dqlitepy_rows_close(long rows);
         int dqlitepy_statement_finalize(long statement);
-        int dqlitepy_session_run_exclusive(long session, Work work, Pointer data);
+        int dqlitepy_session_run_transaction(long session, Work work, Pointer data);
         int dqlitepy_session_close(long session);
         int dqlitepy_shutdown();
         Pointer dqlitepy_last_error();
@@ -129,7 +129,7 @@ public class Notes {
     // After code 101 (UNKNOWN) it may be committed, so look before you repeat it.
     void transaction(Runnable work) {
         Throwable[] thrown = {null};
-        int code = C.dqlitepy_session_run_exclusive(session[0], (data, db) -> {
+        int code = C.dqlitepy_session_run_transaction(session[0], (data, db) -> {
             try {
                 thrown[0] = null;
                 work.run();

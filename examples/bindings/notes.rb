@@ -17,7 +17,7 @@ module C
 end
 
 # A session has one transaction, so threads that share this object take turns. A monitor does the job of
-# dqlitepy_session_run_exclusive here, because `break`, `throw` and Thread#kill would jump out of its callback.
+# dqlitepy_session_run_transaction here, because `break`, `throw` and Thread#kill would jump out of its callback.
 class Database < Monitor
   def initialize(uri)
     super()

@@ -44,15 +44,15 @@ pub unsafe extern "C" fn dqlitepy_pager_open(
     )
 }
 
-/// Raises or lowers a pager's lock. Raising it from 0 takes a snapshot, and lowering it discards the written pages.
+/// Raises or lowers a pager's lock. Raising it from 0 pins the present state, and lowering it discards the written pages.
 ///
 /// @param pager the pager
-/// @param level 0 for no lock, 1 for a snapshot, or 2 for a snapshot with the cluster's write lock. Since 0.6.0, 3 raises
+/// @param level 0 for no lock, 1 to pin a state, or 2 to also take the cluster's write lock. Since 0.6.0, 3 raises
 ///   the lock from 0 to 1 and reserves the write lock. After about 250 ms without level 2, the reservation yields to other writers
 /// @param wait_ms how long to wait in the leader's queue for the write lock, in milliseconds; at most 10,000
 /// @note Blocks for up to `wait_ms` and the default timeout of a node's calls.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT, DQLITEPY_SHUTDOWN, or
-///   DQLITEPY_SQL + 5 if another writer has the lock. SQLite's extended code is 517 if one has committed since the snapshot. After
+///   DQLITEPY_SQL + 5 if another writer has the lock. SQLite's extended code is 517 if one has committed after that state. After
 ///   an error the lock is as before.
 /// @since 0.4.0
 #[unsafe(no_mangle)]
@@ -71,18 +71,18 @@ pub extern "C" fn dqlitepy_pager_lock(pager: dqlitepy_handle, level: c_int, wait
     })
 }
 
-/// Reads consecutive pages of a pager's snapshot, with the pages that it has written. Pages beyond the end are zeros.
+/// Reads consecutive pages of a pager's pinned state, with the pages that it has written. Pages beyond the end are zeros.
 ///
 /// The header in page 1 has the database's size, and says that there is no WAL. Its change counter is the pager's own, and changes
 /// whenever the content may have.
 ///
-/// @param pager a pager with a snapshot
+/// @param pager a pager with a lock
 /// @param first_page the number of the first page, counted from 1
 /// @param bytes receives the pages
 /// @param size the room in `bytes`, a multiple of 4096
 /// @note Blocks while pages are fetched, each time for up to the default timeout of a node's calls.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_MISUSE, DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT,
-///   DQLITEPY_SHUTDOWN or DQLITEPY_STALE (no node has the snapshot any more)
+///   DQLITEPY_SHUTDOWN or DQLITEPY_STALE (no node has the pinned state any more)
 /// @since 0.4.0
 ///
 /// # Safety
@@ -133,7 +133,7 @@ pub unsafe extern "C" fn dqlitepy_pager_write(
     })
 }
 
-/// Commits the written pages, and lowers the lock to 1, also after an error. On success the snapshot includes the commit.
+/// Commits the written pages, and lowers the lock to 1, also after an error. On success the pinned state includes the commit.
 ///
 /// @param pager a pager with the write lock
 /// @param database_pages the size of the database after the commit. Up to 4 GiB of new pages may be unwritten, and are zeros

@@ -9,17 +9,17 @@ use crate::ffi::guard::{guard_on, with};
 use crate::ffi::{args, dqlitepy_handle, object};
 use crate::pages::{PAGE_SIZE, Version};
 
-/// A run of consecutive pages from one snapshot of a database. Pages have 4096 bytes and are numbered from 1.
+/// A run of consecutive pages from one state of a database. Pages have 4096 bytes and are numbered from 1.
 ///
 /// @since 0.2.0
 #[repr(C)]
 pub struct dqlitepy_page_run {
     /// The size of this struct in bytes. Later versions may add members at its end.
     pub size: u64,
-    /// The id of the database's change history. Together with `index` it forms this snapshot's version. Pass both to the next
+    /// The id of the database's change history. Together with `index` it forms this state's version. Pass both to the next
     /// dqlitepy_session_read_pages to get only the pages that have changed.
     pub lineage: u64,
-    /// The index of the last Raft log entry that is included in the snapshot from which these pages come.
+    /// The index of the last Raft log entry that is included in the state from which these pages come.
     pub index: u64,
     /// The number of pages in the whole database. The caller must truncate a longer copy to this size.
     pub database_pages: u32,
@@ -46,7 +46,7 @@ pub type dqlitepy_pages_callback =
 
 /// Reads the pages of the session's database that have changed since an earlier call, or all pages.
 ///
-/// All pages belong to one snapshot, which has everything that was committed before the call and nothing of an open transaction.
+/// All pages belong to one state, which has everything that was committed before the call and nothing of an open transaction.
 /// The pages arrive in ascending order, and `take` is called at least once. The leader begins to track changed pages only when
 /// this function is first called. It sends all pages again after a change of leader or a restart, and after the database was
 /// deleted or restored.

@@ -120,19 +120,19 @@ pub unsafe extern "C" fn dqlitepy_session_resume(session: dqlitepy_handle, saved
 
 /// Provides a spare session, on which reads can run while this session is busy or inside another thread's transaction.
 ///
-/// The spare gets the session's cluster, certificate, PRAGMAs, restriction, fence, timeout, replay, column descriptions and limit of
-/// results. Both share one read mode. The spare sees the session's commits in every mode, and waits for a write of unknown outcome.
-/// Interrupting or closing the session ends the spare's calls too.
+/// The spare session gets the original's cluster, certificate, PRAGMAs, restriction, fence, timeout, replay, column descriptions and
+/// limit of results. Both share one read mode. The spare session sees the original's commits in every mode, and waits for a write of
+/// unknown outcome. Interrupting or closing the original ends the calls of both.
 ///
-/// Each call gives the spare the session's last_insert_rowid(). Its queries fail with DQLITEPY_MISUSE if they name changes(),
-/// total_changes() or pragma_data_version. An idle session lends its connection to a spare that has none, and takes it back at its own
-/// next call. If the spare is in use then, the session continues as after a lost connection.
+/// Each call gives the spare session the original's last_insert_rowid(). Its queries fail with DQLITEPY_MISUSE if they name changes(),
+/// total_changes() or pragma_data_version. An idle original lends its connection to a spare session that has none, and takes it back at
+/// its own next call. If the connection is in use then, the original continues as after a lost connection.
 ///
 /// @param session the session
-/// @param earlier a spare from an earlier call, or 0. This call never closes it
+/// @param earlier a spare session from an earlier call, or 0. This call never closes it
 /// @param spare_out receives `earlier` if that still has the session's settings, and otherwise a new session, which the caller
 ///   closes with dqlitepy_session_close. It receives 0 on failure, and if the session has temporary objects or attached databases
-/// @note Does not block, even during a call of another thread. The spare connects at its first statement.
+/// @note Does not block, even during a call of another thread. The spare session connects at its first statement.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_NOMEM, DQLITEPY_SHUTDOWN or DQLITEPY_STOPPED
 /// @since 0.9.0
 ///

@@ -103,7 +103,7 @@ pub const DQLITEPY_IMMEDIATE: c_int = 1;
 /// Transaction mode: the same as DQLITEPY_IMMEDIATE, because readers never wait for writers in dqlite. Since 0.2.0.
 pub const DQLITEPY_EXCLUSIVE: c_int = 2;
 
-/// Transaction mode: only reads, from one snapshot of the database. Since 0.2.0.
+/// Transaction mode: only reads, from one state of the database. Since 0.2.0.
 pub const DQLITEPY_READ_ONLY: c_int = 3;
 /// For dqlitepy_statement_set_begin: the statement begins no transaction. Since 0.6.0.
 pub const DQLITEPY_AUTOCOMMIT: c_int = -1;

@@ -245,7 +245,7 @@ pub unsafe extern "C" fn dqlitepy_session_prepare(
 /// transaction's first read. The code is DQLITEPY_SQL + 5 (extended code 517). Begin the transaction again in that case.
 ///
 /// dqlitepy_session_set_read_mode can let the node of this process answer reads. A DQLITEPY_READ_ONLY transaction then reads one
-/// snapshot of that node's own copy, without the leader. The node may end the transaction at its memory limit,
+/// state of that node's own copy, without the leader. The node may end the transaction at its memory limit,
 /// because it keeps the pages that others replace while the transaction is open. Writes in the transaction
 /// fail with DQLITEPY_SQL + 8. The SQL equivalent of DQLITEPY_READ_ONLY is BEGIN READ ONLY.
 ///

@@ -136,7 +136,7 @@ pub unsafe extern "C" fn dqlitepy_session_run_transaction(
     guard_code_on(session, || unsafe { run_callback(session, callback, data) })
 }
 
-/// Does the same as dqlitepy_session_run_transaction.
+/// Is another name of dqlitepy_session_run_transaction.
 ///
 /// @param session as for dqlitepy_session_run_transaction
 /// @param callback runs the statements

@@ -43,7 +43,7 @@ pub(super) unsafe fn settings(
 /// @param certificate the certificate, followed by its chain of intermediate certificates. If NULL, the environment variables
 ///   DQLITEPY_TLS_CERT, DQLITEPY_TLS_KEY and DQLITEPY_TLS_CA apply. If they are not set either, TLS is not used
 /// @param key its private key without a passphrase; a file must not be accessible to other users
-/// @param pool the trusted certificates; NULL: those in `certificate`
+/// @param pool the certificate pool, which lists the trusted authorities; NULL: those in `certificate`
 /// @note Blocks while the files are read.
 /// @return DQLITEPY_OK or DQLITEPY_INVALID
 /// @since 0.2.0

@@ -49,6 +49,12 @@ def test_same_types_as_dqlitepy_declares(ffi):
         assert described(ours[name]) == described(kind), name
 
 
+def test_the_group_of_the_shim_has_only_the_functions_of_dqlitepy(declarations):
+    (group,) = (it for it in declarations.split("/* ======== ") if it.startswith("The Go shim"))
+    among_the_first = {"dqlitepy_free", "dqlitepy_last_error"}
+    assert set(re.findall(r"^\w.*?(\w+)\(", group, re.MULTILINE)) == set(functions(_ffi.ffi)) - among_the_first
+
+
 @pytest.mark.smoke
 def test_every_function_can_be_loaded(ffi):
     lib = ffi.dlopen(str(LIBRARY))

@@ -275,8 +275,6 @@ unsafe extern "C" {
     pub(crate) fn dqlitepy_client_remove(handle: u64, id: u64) -> c_int;
     pub(crate) fn dqlitepy_client_leader(handle: u64, address_out: *mut *mut c_char) -> c_int;
     pub(crate) fn dqlitepy_client_cluster(handle: u64, json_out: *mut *mut c_char) -> c_int;
-    pub(crate) fn dqlitepy_client_statements(handle: u64, json_out: *mut *mut c_char) -> c_int;
-    pub(crate) fn dqlitepy_client_member_metrics(handle: u64, address: *const c_char, json_out: *mut *mut c_char) -> c_int;
     pub(crate) fn dqlitepy_node_recover(handle: u64) -> c_int;
     pub(crate) fn dqlitepy_node_check_recovery(handle: u64) -> c_int;
     pub(crate) fn dqlitepy_node_change_address(handle: u64) -> c_int;
@@ -314,6 +312,8 @@ unsafe extern "C" {
     pub(crate) fn dqlitepy_client_status(handle: u64, address: *const c_char, json_out: *mut *mut c_char) -> c_int;
     pub(crate) fn dqlitepy_client_check(handle: u64, address: *const c_char, json_out: *mut *mut c_char) -> c_int;
     pub(crate) fn dqlitepy_client_sessions(handle: u64, json_out: *mut *mut c_char) -> c_int;
+    pub(crate) fn dqlitepy_client_statements(handle: u64, json_out: *mut *mut c_char) -> c_int;
+    pub(crate) fn dqlitepy_client_member_metrics(handle: u64, address: *const c_char, json_out: *mut *mut c_char) -> c_int;
     pub(crate) fn dqlitepy_client_end_session(handle: u64, session_id: u64) -> c_int;
     pub(crate) fn dqlitepy_client_cancel_statement(handle: u64, session_id: u64) -> c_int;
     pub(crate) fn dqlitepy_node_set_idle_transaction_timeout(handle: u64, msecs: c_uint) -> c_int;

@@ -17,9 +17,9 @@ pub struct Pager(u64);
 pub enum PagerLock {
     /// Nothing.
     None,
-    /// A snapshot.
+    /// A pinned state of the database.
     Read,
-    /// A snapshot and the cluster's write lock.
+    /// A pinned state and the cluster's write lock.
     Write,
 }
 
@@ -38,7 +38,7 @@ impl Pager {
         check(unsafe { ffi::dqlitepy_pager_lock(self.0, lock as c_int, milliseconds(wait)) })
     }
 
-    /// Takes a snapshot for a transaction that will probably write, and reserves the write lock for it. After about 250 ms without
+    /// Pins a state for a transaction that will probably write, and reserves the write lock for it. After about 250 ms without
     /// [`PagerLock::Write`], the reservation yields to other writers. Since 0.6.0.
     pub fn reserve(&self, wait: Duration) -> Result<()> {
         const RESERVED: c_int = 3;

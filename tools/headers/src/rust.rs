@@ -65,7 +65,7 @@ const NOT_WRAPPED: &[&str] = &[
     // Connection's execute and query do the same with Rust's types.
     "dqlitepy_session_exec_values",
     "dqlitepy_session_query_values",
-    // run_transaction borrows its connection mutably, so no other thread can use it.
+    // Another name of dqlitepy_session_run_transaction.
     "dqlitepy_session_run_exclusive",
     // The crate begins no transaction implicitly.
     "dqlitepy_statement_set_begin",

@@ -3,7 +3,7 @@
 use crate::Result;
 
 /// The functions with which the header begins.
-const ESSENTIALS: [&str; 13] = [
+const ESSENTIALS: [&str; 12] = [
     "dqlitepy_open",
     "dqlitepy_session_exec",
     "dqlitepy_session_exec_values",
@@ -12,7 +12,6 @@ const ESSENTIALS: [&str; 13] = [
     "dqlitepy_rows_row",
     "dqlitepy_rows_close",
     "dqlitepy_session_run_transaction",
-    "dqlitepy_session_run_exclusive",
     "dqlitepy_session_close",
     "dqlitepy_shutdown",
     "dqlitepy_last_error",
@@ -76,7 +75,7 @@ pub(crate) fn arrange(header: &str) -> Result<String> {
         let (_, group, topic) = TOPICS[runs.partition_point(|at| *at <= bounds[0]) - 1];
         functions.push(match essentials.iter().position(|at| *at == bounds[0]) {
             Some(rank) => ((FIRST, rank), FIRST.to_owned(), text),
-            None if text.contains("@since 0.1") => ((SHIM, 0), SHIM.to_owned(), text),
+            None if text.contains("@since 0.1.") => ((SHIM, 0), SHIM.to_owned(), text),
             None => ((group, 0), format!("{group} - {topic}"), text),
         });
     }
