@@ -95,8 +95,9 @@ class Part(NamedTuple):
 PARTS = {
     "seeds": Part("CI's random tests, with the release's seed"),
     "planted": Part(
-        "long simulations, and the bugs that the simulator and the program's models must find",
-        cases="tests/library/test_simulation|tests/program/test_((backup|rows)_model|two_projects)",
+        "long simulations, and the bugs that the simulator and the models must find",
+        cases="tests/library/test_simulation|tests/program/test_((backup|rows)_model|two_projects)"
+        "|tests/cluster/test_worker_storm.py::test_a_skipped",
         workers=3,
     ),
     "storms": Part("clusters under load and random faults", cases=r"tests/\w+/test_\w*storm"),
