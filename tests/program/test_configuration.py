@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import shutil
 import signal
 import socket
 import tempfile
@@ -164,6 +165,21 @@ def test_a_recovery_puts_its_new_address_into_the_file():
     assert path.read_text() == before
     assert json.loads(ok(*recover, "--yes"))["done"] and path.read_text() == before.replace(old, new)
     ok("run", "--config", path)
+
+
+def test_a_recovery_looks_for_newer_writes_in_the_configured_store(node):
+    ok("--create", node.list, "a.db", "CREATE TABLE t(a)")
+    assert node[1].stop() == 0
+    shutil.copytree(node[1].dir, "etc/behind")
+    node[1].serve()
+    ok(node.list, "a.db", *["INSERT INTO t VALUES (1)"] * 10)
+    ok("backup", node.list, "etc/store")
+    assert node[1].stop() == 0
+    recover = ("recover", "--config", configure('dir = "behind"\nbackup = "store"\n'))
+    assert "The backup is newer than this log" in ok(*recover, "--dry-run")
+    shutil.rmtree("etc/store")
+    fails(*recover, "--dry-run", "--backup", "etc/store")
+    assert "may have newer writes than this log, but could not be read" in ok(*recover, "--yes")
 
 
 def test_a_lone_host_that_has_invited_founds_no_second_cluster():

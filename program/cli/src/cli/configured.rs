@@ -87,7 +87,7 @@ pub(super) fn complete(
     if name == "run" {
         refuse_sql(&settings, |_| false).map_err(|it| Failure::new(format!("{}: {it}", place.path.display())))?;
     }
-    let checked_store = as_service::value_of(arguments, "backup").filter(|_| name == "status");
+    let checked_store = as_service::value_of(arguments, "backup").filter(|_| ["status", "recover"].contains(&name));
     let is_named = |store: String| {
         given
             .operands
@@ -95,8 +95,16 @@ pub(super) fn complete(
             .chain(&checked_store)
             .any(|it| is_same_path(it, &store))
     };
-    let uses_store = missing.contains(&"backup") || settings.get("backup").is_some_and(is_named);
+    // The store may have writes that only the lost members had. Named directories may belong to another cluster.
+    let recovers_host = name == "recover" && missing.contains(&"dir") && !given.has("backup");
+    let uses_store = missing.contains(&"backup") || recovers_host || settings.get("backup").is_some_and(is_named);
     let mut added = Vec::new();
+    if let Some(store) = settings.get("backup").filter(|_| recovers_host) {
+        added.push(format!(
+            "--configured-backup={}",
+            checked(place, "backup", Kind::Store, &store)?
+        ));
+    }
     for key in missing {
         let value = match key {
             "cluster" => settings.cluster(),

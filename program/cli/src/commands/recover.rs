@@ -33,9 +33,13 @@ pub(crate) struct Recover {
     /// The address of the recovered node from now on. To change only an address, use `dqlitepy move` [default: the one that it had]
     #[arg(long)]
     pub(crate) address: Option<String>,
-    /// Find out whether this store has newer writes than the directories, and show how to restore them. Since 0.9.0
+    /// Find out whether this store has newer writes than the directories, and show how to restore them [default without
+    /// DIR: that of the configuration]
     #[arg(long, value_name = "STORE")]
     pub(crate) backup: Option<String>,
+    /// The store of the configuration file. The recovery continues if this store cannot be read
+    #[arg(long, value_name = "STORE", hide = true)]
+    pub(crate) configured_backup: Option<String>,
     /// Show what would be done, and change nothing
     #[arg(long)]
     pub(crate) dry_run: bool,
@@ -235,7 +239,11 @@ fn plan(options: &Recover, mut found: Vec<Directory>) -> Result<Plan> {
     let copy = |directory: &PathBuf| destination(directory, time.unwrap_or(now), *directory != path);
     let Identity { id, address: before } = base.node.clone().unwrap_or_default();
     Ok(Plan {
-        stored: Stored::compare(options.backup.as_deref(), &base)?,
+        stored: match (&options.backup, &options.configured_backup) {
+            (Some(store), _) => Stored::compare(store, &base)?,
+            (None, Some(store)) => Stored::compare(store, &base).unwrap_or_else(Stored::Unreadable),
+            (None, None) => Stored::Unknown,
+        },
         copies: std::iter::once(&path).chain(&others).map(copy).collect(),
         id,
         address: options.address.clone().unwrap_or_else(|| before.clone()),

@@ -12,6 +12,8 @@ use crate::commands::directory_report::Directory;
 pub(super) enum Stored {
     /// The user has named no store.
     Unknown,
+    /// The configured store could not be read. The store may be lost with the other hosts, so the recovery continues.
+    Unreadable(Failure),
     /// The store has no database of this cluster.
     Empty,
     /// Holds the time of the newest stored state, and the command that restores it.
@@ -22,10 +24,7 @@ pub(super) enum Stored {
 }
 
 impl Stored {
-    pub(super) fn compare(name: Option<&str>, base: &Directory) -> Result<Self> {
-        let Some(name) = name else {
-            return Ok(Self::Unknown);
-        };
+    pub(super) fn compare(name: &str, base: &Directory) -> Result<Self> {
         let cluster = base
             .cluster_id
             .as_deref()
@@ -57,7 +56,7 @@ impl Stored {
 
     pub(super) fn is_newer(&self) -> Option<bool> {
         match self {
-            Self::Unknown | Self::Undecided(..) => None,
+            Self::Unknown | Self::Unreadable(_) | Self::Undecided(..) => None,
             Self::Empty => Some(false),
             Self::Newer(..) => Some(true),
         }
@@ -69,6 +68,9 @@ impl Stored {
             Self::Unknown => {
                 "A backup may have newer writes than this log. If there is one, look there first: add --backup STORE."
                     .to_owned()
+            }
+            Self::Unreadable(failure) => {
+                format!("The configured backup may have newer writes than this log, but could not be read: {failure}")
             }
             Self::Empty => "The backup has no database of this cluster.".to_owned(),
             Self::Undecided(time, _) => format!(
@@ -83,7 +85,7 @@ impl Stored {
     /// What the user has to do when the recovered node runs.
     pub(super) fn next_step(&self) -> String {
         match self {
-            Self::Unknown => {
+            Self::Unknown | Self::Unreadable(_) => {
                 "If there is a backup, run `dqlitepy status --check --backup STORE CLUSTER` and look for the newest writes in the \
                  data, before users write.\n"
                     .to_owned()
