@@ -210,6 +210,19 @@ def test_a_pool_replaces_connections_of_a_node_that_was_stopped(address, tmp_pat
         engine.dispose()
 
 
+def test_a_write_succeeds_on_a_connection_that_streams_results(node, database):
+    async def main():
+        engine = create_async_engine(f"libdqlitepy:///{database}", connect_args={"node": node})
+        async with engine.begin() as connection:
+            await connection.exec_driver_sql("CREATE TABLE t AS SELECT 1")
+            await connection.execution_options(stream_results=True)
+            result = await connection.run_sync(lambda it: it.exec_driver_sql("DELETE FROM t").rowcount)
+        await engine.dispose()
+        return result
+
+    assert asyncio.run(main()) == 1
+
+
 def test_asyncio(node, database):
     async def main():
         engine = create_async_engine(f"libdqlitepy:///{database}", connect_args={"node": node}, pool_size=3)
