@@ -4,6 +4,9 @@ from contextlib import closing, suppress
 
 import libdqlitepy
 import pytest
+from run.orm_requests import create
+from sqlalchemy import NullPool, create_engine
+from sqlalchemy.exc import DatabaseError
 from support import godqlite
 from support.tools import need
 
@@ -39,3 +42,9 @@ def test_no_commit_stores_the_failed_write(place, replay):
                 assert db.execute("SELECT a FROM t").fetchall() == []
                 caught.match("Leave RETURNING out")
         assert db.execute("INSERT INTO t VALUES (1)").rowcount == 1
+
+
+@pytest.mark.xfail(strict=True, raises=DatabaseError, reason="docs/reference/dangers.md")
+def test_the_orm_inserts_with_its_defaults(place):
+    (theirs,) = start(place, "theirs", voters=1)
+    create(create_engine(f"libdqlitepy://{theirs.address}/shop.db", poolclass=NullPool))

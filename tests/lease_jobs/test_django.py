@@ -35,6 +35,27 @@ def revoke():
     libdqlitepy.connect(addresses=address, database="dqlitepy-instance").executescript("DELETE FROM leases WHERE id > 2")
 """
 
+SCHEDULER = """
+from apscheduler.schedulers.asyncio import AsyncIOScheduler
+run("CREATE TABLE t (a)")
+
+async def context_of_a_later_job(choose_context):
+    scheduler, contexts = AsyncIOScheduler(timezone="UTC"), asyncio.Queue()
+
+    async def unrelated():
+        contexts.put_nowait(copy_context())
+
+    def schedule():
+        with lease("job", seconds=600):
+            choose_context().run(scheduler.add_job, unrelated, "interval", seconds=0.01, misfire_grace_time=None)
+
+    scheduler.start()
+    await asyncio.to_thread(schedule)
+    later = [await contexts.get() for _ in range(contexts.qsize() + 3)]
+    scheduler.shutdown()
+    return later[-1]
+"""
+
 CASES = {
     "all connections are fenced, and only for the block": """
 for alias in connections:
@@ -137,28 +158,7 @@ for _ in range(120):
 for context, stack, _ in blocks.values():
     context.run(stack.close)
 """,
-    "the other jobs of a scheduler": """
-from apscheduler.schedulers.asyncio import AsyncIOScheduler
-run("CREATE TABLE t (a)")
-
-async def context_of_a_later_job(choose_context):
-    scheduler, contexts = AsyncIOScheduler(timezone="UTC"), asyncio.Queue()
-
-    async def unrelated():
-        contexts.put_nowait(copy_context())
-
-    def schedule():
-        with lease("job", seconds=600):
-            choose_context().run(scheduler.add_job, unrelated, "interval", seconds=0.01, misfire_grace_time=None)
-
-    scheduler.start()
-    await asyncio.to_thread(schedule)
-    later = [await contexts.get() for _ in range(contexts.qsize() + 3)]
-    scheduler.shutdown()
-    return later[-1]
-
-assert [asyncio.run(context_of_a_later_job(it)).run(can_write) for it in (copy_context, Context)] == [False, True]
-""",
+    "the other jobs of a scheduler": SCHEDULER + "assert asyncio.run(context_of_a_later_job(Context)).run(can_write)",
     "a forked child leaves the lease alone": """
 import warnings
 warnings.simplefilter("ignore", DeprecationWarning)  # Python warns of forks beside threads
@@ -209,3 +209,10 @@ QUICK = list(CASES)[:3]
 )
 def test_django(case, address, tmp_path):
     assert run_python(SITE + CASES[case], address, str(chosen_seed(1)), cwd=tmp_path) == (0, "", "")
+
+
+@pytest.mark.long
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="docs/reference/dangers.md")
+def test_a_schedulers_other_jobs_write_after_a_block(address, tmp_path):
+    case = SCHEDULER + "print(asyncio.run(context_of_a_later_job(copy_context)).run(can_write))"
+    assert run_python(SITE + case, address, cwd=tmp_path) == (0, "True\n", "")

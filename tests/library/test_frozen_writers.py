@@ -198,6 +198,15 @@ def test_a_worker_keeps_the_lock_during_a_slow_takeover(hosts, other, is_killed)
 
 
 @pytest.mark.long
+@pytest.mark.xfail(strict=True, raises=libdqlitepy.OperationalError, reason="docs/reference/dangers.md")
+def test_a_frozen_worker_beside_a_running_node_loses_the_lock(hosts, other):
+    worker = hosts.worker(hosts.followers[0].address)
+    worker(LOCK)
+    with frozen(worker):
+        other.execute("INSERT INTO t VALUES (2)")
+
+
+@pytest.mark.long
 def test_a_frozen_worker_beside_a_running_node_loses_the_lock_with_its_session(hosts, other):
     worker = hosts.worker(hosts.followers[0].address)
     worker(LOCK)

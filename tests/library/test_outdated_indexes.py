@@ -183,8 +183,17 @@ def test_each_start_reports_what_needs_an_operator(stored, tmp_path):
         wait_until(lambda: "3.55/app.db" in noted(), 30, node.log)
 
 
-@pytest.mark.parametrize("has_session", [False, True])
-def test_the_indexes_of_a_programs_own_sqlite_stay(tmp_path, address, has_session):
+@pytest.mark.parametrize(
+    ("has_session", "reindexes"),
+    [
+        (False, False),
+        pytest.param(
+            True, False, marks=pytest.mark.xfail(strict=True, raises=AssertionError, reason="docs/reference/dangers.md")
+        ),
+        (True, True),
+    ],
+)
+def test_the_indexes_of_a_programs_own_sqlite_stay(tmp_path, address, has_session, reindexes):
     db.register_vfs()
     uri, note = f"file:app.db?vfs=dqlitepy&cluster={address}", tmp_path / "like-indexes"
     for script in (
@@ -194,7 +203,7 @@ def test_the_indexes_of_a_programs_own_sqlite_stay(tmp_path, address, has_sessio
         with db.Node(address, tmp_path) as node, closing(sqlite3.connect(uri, uri=True)) as program:
             wait_until(note.exists, 60)
             program.create_function("lower", 1, str.lower, deterministic=True)
-            if has_session:  # The node takes the index for its own, and the manual advises this.
+            if reindexes:  # as the manual advises
                 program.execute("REINDEX")
             assert program.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
             program.executescript(script)

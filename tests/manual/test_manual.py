@@ -59,7 +59,7 @@ def test_the_messages_of_the_troubleshooting_page_exist():
 
 def test_only_the_pages_on_upgrades_tell_users_of_older_versions():
     pages = [*DOCS.glob("concepts/*.md"), *DOCS.glob("using/*.md"), *DOCS.glob("operating/*.md")]
-    pages += [DOCS / f"reference/{name}.md" for name in ("environment", "errors", "glossary", "limits", "performance")]
+    pages += [DOCS / f"reference/{name}.md" for name in ("dangers", "environment", "errors", "glossary", "limits", "performance")]
     code_or_figure = re.compile(r"^```(?s:.*?)^```|^    .*|\| [\d.]+ (?=\|)", re.MULTILINE)
     version = re.compile(r".{0,30}(?<![\d.])0\.[2-9](?:\.\d)?(?!\.?\d|\s*%|\s+(?:[mu]?s|[kKMG]i?B|million|times|of|to \d)\b)")
     found = {page.name: version.findall(code_or_figure.sub("", page.read_text())) for page in pages}

@@ -318,6 +318,13 @@ def test_an_export_that_tells_null_from_empty_text_keeps_both(db):
     assert stored.split() == ["|".join(row) for row in rows]
 
 
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="docs/reference/dangers.md")
+def test_a_refused_row_spares_rows_that_refer_to_each_other(db):
+    write_tree([1, 0, 9999], "x")
+    run(*db, WIDE_TREE, ".import --csv t.csv t")
+    assert quiet(*db, "SELECT count(*) FROM t") == "2\n"
+
+
 def test_rows_that_refer_to_each_other_are_imported_beside_an_orphan_without_foreign_keys(db):
     write_tree([1, 0, 9999], "x")
     refused = run(*db, WIDE_TREE, ".import --csv t.csv t")

@@ -111,6 +111,14 @@ def test_a_directory_that_leaves_the_folder_takes_its_data_along(shared, tmp_pat
     assert plain_rows(tmp_path / "archive/a.db") == ["1"] and not (shared.folder / "tenant").exists()
 
 
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="docs/reference/dangers.md")
+def test_a_directory_may_be_named_like_an_original(shared):
+    shared.attach("mkdir", "photos")
+    shared.sql("photos/a.db", CREATE.format(1))
+    python(shared, "os.rename('photos', 'photos.original')")
+    assert shared.rows("photos.original/a.db") == ["1"]
+
+
 def test_mv_names_a_directory_like_an_original(shared):
     shared.attach("mkdir", "album")
     shared.sql("album/a.db", CREATE.format(1))

@@ -75,12 +75,16 @@ def test_a_host_that_starts_again_without_import_from_withdraws_its_choice(hosts
 
 
 @pytest.mark.long
-def test_a_choice_that_the_chosen_host_shares_passes_a_host_without_files(hosts):
+@pytest.mark.parametrize(
+    "chosen_host_has_option",
+    [True, pytest.param(False, marks=pytest.mark.xfail(strict=True, raises=AssertionError, reason="docs/reference/dangers.md"))],
+)
+def test_a_choice_passes_a_host_without_files(hosts, chosen_host_has_option):
     first, second, third = running_without_files(hosts)
     second.stop()
     start(second, "--import-from", third.address).wait_for_log(f"for {third.address} to start with --files")
     third.stop()
-    start(third, "--import-from", third.address)
+    start(third, *(["--import-from", third.address] if chosen_host_has_option else []))
     wait_until(lambda: f"for {first.address} to start" in third.log() or stored_paths(first), 30, third.log)
     assert stored_paths(first) == [third.address]
 

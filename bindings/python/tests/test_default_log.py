@@ -50,9 +50,16 @@ def test_a_full_stderr_does_not_block_the_exit(address, tmp_path):
     assert run_python(PRELUDE + program, address, tmp_path / "data", free_address())[0] == 0
 
 
-def test_open_keeps_a_callback_of_the_c_api_after_log_to(address, tmp_path):
+@pytest.mark.parametrize(
+    "first",
+    [
+        pytest.param("pass", marks=pytest.mark.xfail(strict=True, raises=AssertionError, reason="docs/reference/dangers.md")),
+        "db.log_to(None)",
+    ],
+)
+def test_open_keeps_a_callback_of_the_c_api(address, tmp_path, first):
     own = "own = db.monitoring._Callback(print); db._library.lib.dqlitepy_set_log_callback(own, None)"
-    program = f"db.log_to(None); {own}; start(); cause_warning()"
+    program = f"{first}; {own}; start(); cause_warning()"
     assert "RECURSIVE" in run_python(PRELUDE + program, address, tmp_path / "data", free_address())[1]
 
 

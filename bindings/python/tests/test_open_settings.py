@@ -7,7 +7,7 @@ import shutil
 import sqlite3
 import subprocess
 import sys
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
 import pytest
@@ -330,6 +330,29 @@ def test_open_fails_right_after_the_loss_of_its_directory(process, shared, loss)
     refused(worker, f"import shutil; run({CREATE}); {loss}; db.open('app.db', **keys)", "the node is lost")
     os.symlink(".", "link")
     refused(worker, f"run({CREATE}, dir='link/data')", "the node is lost")
+
+
+@pytest.mark.parametrize(
+    ("storage", "loss"),
+    [
+        ("file", "deleted"),
+        ("memory", "deleted"),
+        pytest.param(
+            "memory", "renamed", marks=pytest.mark.xfail(strict=True, raises=AssertionError, reason="docs/reference/dangers.md")
+        ),
+    ],
+)
+def test_an_existing_connection_fails_at_once_too(process, storage, loss):
+    # The node looks at its directory every few seconds, so one round alone can pass by chance.
+    for folder in "abc":
+        worker = process(storage=storage, dir=folder, address=free_address())
+        worker(f"c = db.open('app.db', autocommit=True, **keys); c.execute({CREATE})")
+        os.rename(folder, "gone" + folder)
+        if loss == "deleted":
+            shutil.rmtree("gone" + folder, ignore_errors=True)  # The node may be adding a file.
+        with suppress(Raised):
+            worker("c.execute('INSERT INTO t VALUES (1)')")
+            raise AssertionError("the write was acknowledged")
 
 
 def test_a_moved_directory_has_each_write_until_the_node_notices(process):

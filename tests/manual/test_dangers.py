@@ -1,11 +1,12 @@
-"""The page of known faults names each expected failure."""
+"""The page of dangers names each expected failure, and backs each bold warning of the manual."""
 
 import ast
 import re
 
 from support import ROOT
 
-PAGE = (ROOT / "docs/reference/known-faults.md").read_text()
+DANGERS = ROOT / "docs/reference/dangers.md"
+PAGE = DANGERS.read_text()
 MARK = re.compile(r"\b(xfail|expectedFailure)\b")
 
 
@@ -24,4 +25,18 @@ def test_each_form_of_an_expected_failure_is_found():
 def test_the_entries_name_exactly_the_expected_failures():
     modules = [module for folder in ("tests", "bindings/python/tests", "benches") for module in (ROOT / folder).rglob("*.py")]
     found = {(name, str(it.relative_to(ROOT))) for it in modules for name in expected_failures(it.read_text())}
-    assert found == set(re.findall(r"^Test: `(\w+)` in `(.+)`", PAGE, re.MULTILINE))
+    assert found == set(re.findall(r"^  Test: `(\w+)` in `(.+)`", PAGE, re.MULTILINE))
+
+
+def bold_passages(page):
+    prose = re.sub(r"^```(?s:.*?)^```|`[^`\n]*`", "code", page.read_text(), flags=re.MULTILINE)
+    return re.findall(r"\*\*(\S.*?)\*\*", prose, re.DOTALL)
+
+
+def test_bold_type_marks_only_a_few_dangers():
+    pages = [page for part in ("concepts", "using", "operating", "reference") for page in (ROOT / "docs" / part).glob("*.md")]
+    # The performance page uses bold type for its findings.
+    bold = {page: found for page in pages if page.name != "performance.md" and (found := bold_passages(page))}
+    assert 0 < sum(map(len, bold.values())) <= 30, {page.name: len(found) for page, found in bold.items()}
+    listed = {(DANGERS.parent / link).resolve() for link in re.findall(r"\]\(([^)#]+)", PAGE)}
+    assert [page.name for page in bold if page not in listed] == []
