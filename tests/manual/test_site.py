@@ -69,6 +69,7 @@ class TestCompleteness:
         assert ("dqlitepy serve", "--backup-keep") in options
         hidden = {("dqlitepy init", "--attach")}  # which it refuses
         hidden |= {("dqlitepy init", "--private"), ("dqlitepy run", "--private")}  # the default on loopback
+        hidden |= {("dqlitepy recover", "--configured-backup")}  # which the configuration file supplies
         assert options - hidden - entries(reference / "commands", r"\{option\} .*?(--[\w-]+)") == set()
 
     def test_variables_of_options(self, reference):
