@@ -98,14 +98,14 @@ pub(crate) static ALL: &[Setting] = &[
         .value(|it| optional(it.tls.as_ref().map(|tls| tls.origins()))).fixed(3, "certificate or pool"),
     // its key. Default: none
     argument("tls_key", "dqlitepy_node_set_tls").scope(Scope::Clients),
-    // with `tls_cert`, the members' pool. Default: the certificates in `tls_cert`
+    // with `tls_cert`, the members' certificate pool. Default: the certificates in `tls_cert`
     argument("tls_ca", "dqlitepy_node_set_tls").scope(Scope::Clients), // Reload: no
-    // with `tls_cert`, the clients' pool. Default: none
+    // with `tls_cert`, the clients' certificate pool. Default: none
     argument("tls_client_ca", "dqlitepy_node_set_tls"), // Reload: no
-    // the administrators' pool. Default: `admins.crt` in `dir`, if it exists
+    // the administrators' certificate pool. Default: `admins.crt` in `dir`, if it exists
     pool("tls_admin_ca", |it, pool| it.options.pools.administrators = Some(pool))
         .value(|it| it.options.pools.administrators.clone()), // Reload: no
-    // the readers' pool. Default: `readers.crt` in `dir`, if it exists
+    // the readers' certificate pool. Default: `readers.crt` in `dir`, if it exists
     pool("tls_reader_ca", |it, pool| it.options.pools.readers = Some(pool))
         .value(|it| it.options.pools.readers.clone()), // Reload: no
     // whether a node with TLS [also accepts plain connections](../operating/security.md#moving-a-cluster-to-tls); `no` also demands
