@@ -1,7 +1,10 @@
 """Followers answer linearizable reads under leases. The simulator checks the rules; these tests check the real connections."""
 
 import subprocess
+import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -9,8 +12,9 @@ from support import wait_until, wire
 from support.harness import SLOW_TIMERS
 from support.releases import EARLIER, needs_earlier
 
-from .own_copy import connect, fresh_index, question, with_table
+from .own_copy import LINEARIZABLE, connect, fresh_index, question, with_table
 
+LOCAL_ONLY = 0x100
 NOTICE = "note 10"
 WRITE = "UPDATE t SET a = a + 1"
 
@@ -46,6 +50,66 @@ def test_followers_read_without_messages_and_miss_no_write(distant, size, voters
     # The others alone would commit before this one has an entry.
     cluster.net.shape(size, rtt=rtt + 100)
     expect_each_write(nodes)
+
+
+@contextmanager
+def reads_beside_writer(leader, follower):
+    """Yields a function that reads on the follower, and checks that it misses no write and never goes back."""
+    ends, newest = threading.Event(), [0]
+
+    def write():
+        with connect(leader).open() as link:
+            for value in range(1, 100_000):
+                link.execute(WRITE)
+                newest.append(value)
+                if ends.is_set():
+                    break
+
+    def read():
+        least = max(newest)
+        newest.append(value := follower.query("SELECT a FROM t")[0]["a"])
+        assert value >= least
+        return value
+
+    with ThreadPoolExecutor(1) as threads:
+        writer = threads.submit(write)
+        try:
+            yield read
+        finally:
+            ends.set()
+        writer.result()
+
+
+def test_a_near_leader_answers_reads_while_commits_are_pending(distant):
+    leader, *_, near = with_table(four := distant(4, options={**SLOW_TIMERS, "voters": 3}))
+    four.net.shape(2, 3, rtt=80)
+
+    def detours(reads):
+        before = near.metric("detoured_reads_total")
+        for _ in range(reads):
+            read()
+        return near.metric("detoured_reads_total") - before
+
+    with reads_beside_writer(leader, near) as read:
+        wait_until(lambda: detours(20) >= 15, 60, "most reads go to the leader")
+        near.worker.ok("read_mode", mode=LINEARIZABLE | LOCAL_ONLY)
+        assert detours(5) == 0
+        near.worker.ok("read_mode", mode=LINEARIZABLE)
+        wait_until(lambda: detours(20) >= 15, 60, "most reads go to the leader again")
+    wait_until(lambda: detours(20) == 0, 60, "the copy answers again")
+
+
+def test_a_distant_leader_answers_no_reads_while_commits_are_pending(distant):
+    three = distant(3, options=SLOW_TIMERS)
+    leader, far, _ = three.start().nodes
+    three.make_leader(leader)
+    leader.open_db().exec("CREATE TABLE t(a); INSERT INTO t VALUES (0)")
+    # A proof that takes two such round trips is refused, so not even a busy machine makes a detour worthwhile.
+    three.net.shape(rtt=200)
+    far.open_db().worker.ok("read_mode", mode=LINEARIZABLE)
+    with reads_beside_writer(leader, far) as read:
+        wait_until(lambda: read() >= 15, 60, "fifteen commits")
+    assert far.metric("detoured_reads_total") == 0 < far.metric("linearizable_reads_total")
 
 
 @pytest.mark.parametrize("way", ["lease", "subscription"])

@@ -2,6 +2,7 @@
 //! `transport`, and `snapshot::Shared`.
 
 pub mod broken;
+pub mod detour;
 pub mod failure;
 pub mod paged;
 pub mod policy;

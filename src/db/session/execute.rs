@@ -57,6 +57,7 @@ impl Session {
             true => self.run_pipelined(statement, call, began, deadline),
             false => self.run(statement, call, began, deadline),
         };
+        local_reads::note_time(self, statement, began);
         let progress = if was_in_transaction {
             self.progress
         } else {

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use dqlitepy_session_rules::detour::Detour;
+
 use super::call::Call;
 use super::connection::{Connection, Role};
 use super::failure::{Failed, not_run};
@@ -137,6 +139,15 @@ pub(super) struct LocalCopy {
     has_node: bool,
     /// None if the node is shared, or another process runs it.
     index: Option<Arc<ReadIndex>>,
+    detour: Detour,
+    /// What `note_time` has to record about the present call.
+    timed: Option<Timed>,
+}
+
+#[derive(Clone, Copy)]
+enum Timed {
+    SlowProof(Duration),
+    Detour,
 }
 
 impl LocalCopy {
@@ -145,6 +156,8 @@ impl LocalCopy {
             connection: Connection::new(Role::Copy),
             has_node: false,
             index: None,
+            detour: Detour::default(),
+            timed: None,
         }
     }
 
@@ -156,6 +169,7 @@ impl LocalCopy {
 /// Returns the place at which a call is tried first.
 #[inline]
 pub(super) fn place_for(session: &mut Session, statement: &Statement<'_>, call: &Call<'_>) -> Place {
+    session.copy.timed = None;
     let is_local = match session.copy.connection.in_transaction() {
         true => !call.only_compiles() || (statement.kind == Sql::Read && matches!(call, Call::Prepare(_))),
         false => {
@@ -164,9 +178,50 @@ pub(super) fn place_for(session: &mut Session, statement: &Statement<'_>, call: 
                 && !session.in_transaction()
                 && may_use_copy(session)
                 && !leads(session)
+                && !takes_detour(session, statement, call)
         }
     };
     if is_local { Place::Copy } else { Place::Leader }
+}
+
+/// Returns true if the leader should answer a read, which would otherwise wait for the commits that are pending on the copy.
+#[inline]
+fn takes_detour(session: &mut Session, statement: &Statement<'_>, call: &Call<'_>) -> bool {
+    let is_taken = session.copy.detour.is_faster(statement.text, Instant::now)
+        && statement.spare
+        && matches!(call, Call::Query(..))
+        && session.reads.get() == (ReadMode::Linearizable, false)
+        && session.leader.is_open()
+        && !session.copy.connection.is_current(None);
+    if is_taken {
+        session.copy.timed = Some(Timed::Detour);
+        session.metrics().add(Count::DetouredReads, 1);
+    }
+    is_taken
+}
+
+/// Records the duration of a call that `began` then, for the choice of later detours.
+#[inline]
+pub(super) fn note_time(session: &mut Session, statement: &Statement<'_>, began: Instant) {
+    let Some(timed) = session.copy.timed.take() else {
+        return;
+    };
+    let mut time = began.elapsed();
+    match timed {
+        Timed::SlowProof(wait) => time = time.saturating_sub(wait),
+        Timed::Detour => session.copy.detour.note_answer(time),
+    }
+    let has_ended = !session.connection().has_more_rows();
+    session.copy.detour.note_run(statement.text, has_ended.then_some(time));
+}
+
+/// Records that the node has confirmed its copy, in answer to a request that `began` then.
+fn note_proof(session: &mut Session, began: Instant) {
+    let (now, leader) = (Instant::now(), &mut session.leader);
+    let round_trip = || leader.conn().ok().map(|conn| conn.round_trip());
+    if session.copy.detour.note_proof(now - began, now, round_trip) {
+        session.copy.timed = Some(Timed::SlowProof(now - began));
+    }
 }
 
 /// Only the leader has the session's temporary objects, and can tell what became of its previous write.
@@ -339,7 +394,9 @@ impl OwnCopy for Reader<'_> {
     fn confirms(&mut self, request: &Request<'_>) -> bool {
         let (deadline, mut is_confirmed) = (self.deadline, false);
         let mut ask = |session: &mut Session| {
+            let began = Instant::now();
             if let Response::Index { index: index @ 1.. } = session.copy.connection.ask(request, deadline)? {
+                note_proof(session, began);
                 let conn = session.copy.connection.conn()?;
                 conn.note_applied(index);
                 shared_state::watch(conn, deadline).map_err(|broken| not_run(&broken))?;

@@ -323,6 +323,10 @@ impl Stream {
         !self.tcp || peer.is_some_and(|peer| peer.is_loopback() || Some(peer) == own)
     }
 
+    pub(crate) fn round_trip(&self) -> Duration {
+        sys::shortest_round_trip(&self.shared.socket)
+    }
+
     pub(crate) fn is_tcp(&self) -> bool {
         self.tcp
     }

@@ -47,6 +47,7 @@ pub enum Count {
     LinearizableReads,
     BoundedReads,
     RedirectedReads,
+    DetouredReads,
     ResolvedWrites,
     RepeatedWrites,
     UnknownWrites,
@@ -56,7 +57,7 @@ pub enum Count {
     UnresolvedConflicts,
 }
 
-const COUNTS: [(&str, &str); 17] = [
+const COUNTS: [(&str, &str); 18] = [
     (
         "retries_total",
         "Statements that were sent again because they had not run.",
@@ -81,6 +82,10 @@ const COUNTS: [(&str, &str); 17] = [
     (
         "redirected_reads_total",
         "Reads that the leader had to answer because the node's own copy could not.",
+    ),
+    (
+        "detoured_reads_total",
+        "Reads that went to the leader because waiting for pending commits would have taken longer.",
     ),
     (
         "resolved_writes_total",

@@ -1,6 +1,6 @@
 //! Asks a node for its profile. On a connection to another host, the same round trip also lists the members and opens the database.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::cluster_id::Identity;
 use super::{Broken, Conn, garbled};
@@ -19,6 +19,11 @@ impl Conn {
     /// Returns true if the node is on another host, so that round trips cost more than requests.
     pub fn is_distant(&self) -> bool {
         *self.is_distant.get_or_init(|| !self.stream.is_within_host())
+    }
+
+    /// Returns the network's shortest round trip to the node, or to a proxy before it. Sends no request.
+    pub fn round_trip(&self) -> Duration {
+        self.stream.round_trip()
     }
 
     /// Returns true if the node knows `When::AfterSuccess`, and is not in this process, where single requests are faster.
