@@ -165,7 +165,7 @@ bench-reads: lib ## reads on every member against reads through the leader
 bench-python: setup lib python-module build/bench/python ## the Python driver against sqlite3, aiosqlite and psycopg, with targets
 	build/venv/bin/python benches/python_driver.py $(BENCH)
 
-bench-sweep: build/bench/python
+bench-sweep bench-workers: build/bench/python
 build/bench/python: | setup
 	build/venv/bin/python -m pip install --quiet --no-deps --target $@ aiosqlite==0.22.1 psycopg==3.3.11 psycopg-binary==3.3.11
 
