@@ -310,6 +310,20 @@ def test_a_store_stays_new_until_a_deployment_has_a_database(folder: Folder) -> 
             assert cluster[1].stop() == 0
 
 
+def test_the_claim_of_a_faster_member_does_not_stop_the_founder(folder: Folder) -> None:
+    """Leaves the store as it is between that member's claim and its first heartbeat."""
+    refused_start("new", "--restore-from", folder.name)
+    [identity] = Path("new").glob("*/cluster-id")
+    ok("backup", "--create", folder.name)
+    claim = f"0000000001-{identity.read_text().split()[0]}.claimed"
+    (folder.root / "v2/.clusters").mkdir(parents=True)
+    folder.write(f"v2/.clusters/{claim}", b"")
+    folder.write("notes/owners.json", json.dumps(claim).encode())
+    assert "the cluster would start empty" in refused_start("other", "--restore-from", folder.name)
+    with servers(Path("new").resolve(), 1, "--restore-from", folder.name) as new:
+        add(new, "first")
+
+
 def test_no_member_gets_ready_from_a_store_that_was_not_created(folder: Folder, tmp_path: Path) -> None:
     with Cluster(tmp_path, 3, node=Server) as cluster:
         for member in cluster.nodes:

@@ -34,25 +34,32 @@ pub fn create_store(store: &dyn Store) -> Result<bool> {
 
 /// Returns true if the store has had no backup since it was created. The mark alone does not tell, because a store may forbid
 /// its deletion, and 0.9 leaves it.
-fn is_unused(store: &dyn Store) -> Result<bool> {
+fn is_unused(store: &dyn Store, own: Option<ClusterId>) -> Result<bool> {
     if store.read(CREATED)?.is_none() || !lost(store, |_| true)?.is_empty() {
         return Ok(false);
     }
+    // A claim changes this file last, so reading it first cannot show a claim whose owner is still unknown here.
+    let read = |path| read_json(store, path).map(Option::<Value>::unwrap_or_default);
+    let changed = read(CHANGED)?;
+    // A member that has found the store unused may have claimed it already, and writes its first heartbeat later.
+    let owner = Owners::load(store)?.current();
+    if own.and_then(ClusterId::known) == Some(owner) {
+        return Ok(true);
+    }
     // Only a backup that records its term leaves a note of each database.
-    let signers = signers(store, Owners::load(store)?.current())?;
+    let signers = signers(store, owner)?;
     if !signers.is_empty() && signers.iter().all(|(_, term)| term.is_some()) {
         return Ok(true);
     }
     // Otherwise no cluster may have claimed the store since.
-    let read = |path| read_json(store, path).map(Option::<Value>::unwrap_or_default);
-    Ok(read(CREATED)? == read(CHANGED)?)
+    Ok(read(CREATED)? == changed)
 }
 
 /// Fails unless the store has a backup, or has had none since it was created. An owner does not suffice, because its histories
-/// may be lost.
-pub(super) fn require_store(store: &dyn Store) -> Result<()> {
+/// may be lost. `own` is the cluster that starts.
+pub(super) fn require_store(store: &dyn Store, own: Option<ClusterId>) -> Result<()> {
     // The mark vanishes after the first backup has appeared, so it is read first.
-    if is_unused(store)? || has_backups(store)? {
+    if is_unused(store, own)? || has_backups(store)? {
         return Ok(());
     }
     let checks = match Owners::load(store)?.current().known() {
@@ -93,12 +100,12 @@ pub fn require_all(store: &dyn Store, plan: &Plan) -> Result<()> {
 }
 
 /// Fails if the plan lacks a database, or has found nothing although the store may have, or may have had, the cluster's backups.
-pub(super) fn require_content(store: &dyn Store, plan: &Plan) -> Result<()> {
+pub(super) fn require_content(store: &dyn Store, plan: &Plan, own: Option<ClusterId>) -> Result<()> {
     if !plan.choices.is_empty() || !plan.omitted.is_empty() {
         return require_all(store, plan);
     }
     if !has_backups(store)? {
-        return require_store(store);
+        return require_store(store, own);
     }
     Err(Failure::new(format!(
         "{} has no backup of the cluster {}. What to do: see `dqlitepy backup --list`, and choose a cluster with \

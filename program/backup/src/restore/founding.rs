@@ -182,7 +182,7 @@ impl FirstStart {
                 }
                 (Claim::None { is_empty }, Some(Origin { store, .. })) => {
                     let has_backups = || {
-                        first_start::require_store(&**store)?;
+                        first_start::require_store(&**store, cluster_of(member)?)?;
                         losses::has_backups(&**store)
                     };
                     // Without the founder's claim, this member must not serve in place of a store that is missing.
@@ -207,6 +207,11 @@ impl FirstStart {
             _ => Ok(()),
         }
     }
+}
+
+fn cluster_of(member: &Member<'_>) -> Result<Option<ClusterId>> {
+    let status = member.connection.client()?.status(&member.connection.addresses)?;
+    Ok(status["cluster_id"].as_str().and_then(|id| ClusterId::parse(id).ok()))
 }
 
 fn is_alone(connection: &Connection) -> bool {
@@ -301,7 +306,8 @@ fn restore(origin: &Origin, member: &Member<'_>, claim: &Session) -> Result<()> 
     }
     let plan = folder::plan(store, identities, &[], origin.time, origin.cluster)?;
     record_options(claim, &origin.options(plan.source), &complete)?;
-    first_start::require_content(store, &plan)?;
+    let cluster = cluster_of(member)?;
+    first_start::require_content(store, &plan, cluster)?;
     // The catalog of `run` is stored last. Without it, the program would start on an empty folder.
     let lacks_catalog = plan.choices.iter().any(|choice| is_generated(&choice.database))
         && plan.choices.iter().all(|choice| choice.database != CATALOG)
@@ -375,8 +381,6 @@ fn restore(origin: &Origin, member: &Member<'_>, claim: &Session) -> Result<()> 
         return Ok(());
     }
     // No member backs up before the restore is complete.
-    let status = member.connection.client()?.status(&member.connection.addresses)?;
-    let cluster = status["cluster_id"].as_str().and_then(|id| ClusterId::parse(id).ok());
     if let Some(warning) = cluster.and_then(|cluster| plan.record_descent(store, cluster)) {
         log::warn!("{warning}");
     }
