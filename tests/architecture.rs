@@ -88,6 +88,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "freshness",
             "statements",
             "page_cache",
+            "tls",
         ],
     ),
     ("client", &["wire", "net", "tls", "pages", "freshness"]),

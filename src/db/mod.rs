@@ -51,6 +51,7 @@ pub(crate) use crate::db::session::foreign_keys::ForeignKeyMode;
 pub(crate) use crate::db::session::local_reads::{ReadMode, Reads};
 pub(crate) use crate::db::session::replay::replay_of_environment;
 pub(crate) use crate::db::session::unseen::{Ticket, leaves_open};
+pub(crate) use crate::db::session::worker::report::report_worker_reads;
 pub(crate) use crate::db::session::{Changes, Session};
 pub(crate) use crate::db::sql::value::{check_no_parameters, check_size};
 pub(crate) use crate::db::sql::{statements, words};

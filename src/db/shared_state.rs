@@ -4,7 +4,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::client::{Broken, Conn};
+use crate::client::{Broken, Conn, Published};
 use crate::engine::visit::shared_state::Segment;
 use crate::pages::Seen;
 use crate::sys;
@@ -29,20 +29,26 @@ pub(super) fn watch(conn: &mut Conn, deadline: Instant) -> Result<(), Broken> {
     if (asked_at..=now()).contains(&time)
         && let Some(segment) = Segment::open(id, token, user)
     {
-        conn.watch(Box::new(move |age| {
-            let since = age.map(|age| sys::since_boot().saturating_sub(age).as_millis() as u64);
-            since
-                .and_then(|since| segment.state().applied_since(since))
-                .or_else(|| current_index(&segment))
+        conn.watch(Box::new(move |wanted| {
+            let state = segment.state();
+            let current = || when_idle(|| state.look(now()));
+            match wanted {
+                Published::Current => current(),
+                Published::Within(age) => {
+                    let since = sys::since_boot().saturating_sub(age).as_millis() as u64;
+                    state.applied_since(since).or_else(current)
+                }
+                Published::Applied => when_idle(|| state.applied()),
+            }
         }));
     }
     Ok(())
 }
 
-fn current_index(segment: &Segment) -> Option<u64> {
+fn when_idle(look: impl Fn() -> Seen) -> Option<u64> {
     let mut began = None;
     loop {
-        match segment.state().look(now()) {
+        match look() {
             Seen::Current(index) => return Some(index),
             // The node may need this very processor to finish.
             Seen::Changing if began.get_or_insert_with(Instant::now).elapsed() < LONGEST_WAIT => thread::yield_now(),

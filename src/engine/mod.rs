@@ -17,6 +17,7 @@ pub(crate) mod log_store;
 mod memory_limit;
 mod options;
 mod owner;
+pub(crate) mod reader;
 mod regexp;
 pub(crate) mod reserve;
 mod sessions;

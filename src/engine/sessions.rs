@@ -140,17 +140,17 @@ extern "C" fn glue_monitor_count_statement(node: Node, times: &Times, writes: bo
     with(node, |monitor| monitor.count_statement(times, writes))
 }
 
-/// Returns the key of a statement's line in the totals. `sql` is the text of `stmt`, which no other thread uses.
-#[unsafe(no_mangle)]
-unsafe extern "C" fn glue_monitor_line_of_statement(node: Node, stmt: *mut c_void, sql: *const c_char) -> u64 {
-    // SAFETY: the glue passes a C string, and strnlen counts only its bytes.
-    let start = unsafe { slice::from_raw_parts(sql.cast(), libc::strnlen(sql, LONGEST_SUMMED + 1)) };
-    let look_up = |token: &[u8]| {
+/// Returns a function that tells what a word in double quotes means in `stmt`.
+///
+/// # Safety
+/// `stmt` is a statement that outlasts the function, and that no other thread uses.
+pub(super) unsafe fn meanings(stmt: *mut c_void) -> impl Fn(&[u8]) -> Meaning {
+    move |token: &[u8]| {
         let (word, mut name) = (&token[1..token.len() - 1], [0_u8; LONGEST_NAME + 1]);
         name.iter_mut()
             .zip(content(token).take(LONGEST_NAME))
             .for_each(|(place, byte)| *place = byte);
-        // SAFETY: the glue passes a statement, the word has that many bytes, and the name's last byte is 0.
+        // SAFETY: the caller's promise; the word has that many bytes, and the name's last byte is 0.
         unsafe {
             if glue_sqlite_took_for_string(stmt, word.as_ptr().cast(), word.len() as u32) {
                 Meaning::String
@@ -160,7 +160,16 @@ unsafe extern "C" fn glue_monitor_line_of_statement(node: Node, stmt: *mut c_voi
                 Meaning::Unknown
             }
         }
-    };
+    }
+}
+
+/// Returns the key of a statement's line in the totals. `sql` is the text of `stmt`, which no other thread uses.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_monitor_line_of_statement(node: Node, stmt: *mut c_void, sql: *const c_char) -> u64 {
+    // SAFETY: the glue passes a C string, and strnlen counts only its bytes.
+    let start = unsafe { slice::from_raw_parts(sql.cast(), libc::strnlen(sql, LONGEST_SUMMED + 1)) };
+    // SAFETY: the glue passes a statement.
+    let look_up = unsafe { meanings(stmt) };
     with(node, |monitor| monitor.line_of_statement(start, &look_up))
 }
 
@@ -203,6 +212,15 @@ unsafe extern "C" fn glue_monitor_encode_totals(node: Node, room: *mut u8, size:
             unsafe { room.copy_from_nonoverlapping(entries.as_ptr(), entries.len()) };
         }
         entries.len()
+    })
+}
+
+/// Adds the entries of a REPORT to the totals. False: they are malformed.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_monitor_add_report(node: Node, entries: *const u8, size: usize) -> bool {
+    // SAFETY: the glue passes `size` bytes of its request.
+    with(node, |monitor| {
+        monitor.add_report(unsafe { slice::from_raw_parts(entries, size) })
     })
 }
 

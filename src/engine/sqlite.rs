@@ -71,6 +71,7 @@ pub(super) fn make_ready() -> Result<()> {
         ffi::sqlite3_initialize();
         temporary_files::install();
         literal_paths::install();
+        super::reader::install();
     });
     Ok(())
 }

@@ -152,14 +152,61 @@ unsafe extern "C" fn function_cost(
     .unwrap_or(u16::MAX)
 }
 
+/// # Safety
+/// `stmt` is a statement whose connection no other thread can use.
+unsafe fn facts_of(stmt: Statement, has_regexp: bool) -> Facts {
+    let mut facts = Facts::default();
+    // SAFETY: the caller's promise.
+    unsafe { glue_sqlite_inspect(stmt, &mut facts, function_cost, &has_regexp) };
+    facts
+}
+
+/// Returns the limits that `judge` gives to a statement with bound parameters, which it compiles again if necessary.
+///
+/// # Safety
+/// As for `facts_of`.
+pub(super) unsafe fn limits_of(
+    stmt: Statement,
+    has_regexp: bool,
+    judge: impl Fn(&Facts) -> Option<Limits>,
+) -> Option<Limits> {
+    // SAFETY: the caller's promise.
+    unsafe {
+        let facts = facts_of(stmt, has_regexp);
+        let limits = judge(&facts)?;
+        // After ANALYZE, and with LIKE, each new parameter may expire the plan.
+        match facts.is_expired {
+            true => glue_sqlite_recompile(stmt).then(|| judge(&facts_of(stmt, has_regexp)))?,
+            false => Some(limits),
+        }
+    }
+}
+
+/// Replaces SQLite's trim, instr, replace and unhex, and removes fts3_tokenizer. Returns SQLite's code.
+///
+/// # Safety
+/// `conn` is an open connection.
+pub(super) unsafe fn replace_functions(conn: *mut ffi::sqlite3) -> c_int {
+    // With bound parameters it reveals and accepts addresses of code, however SQLite was compiled or configured.
+    let (name, flags) = (c"fts3_tokenizer".as_ptr(), ffi::SQLITE_UTF8);
+    // SAFETY: the caller's promise; the name is static.
+    unsafe {
+        for count in [1, 2] {
+            match ffi::sqlite3_create_function_v2(conn, name, count, flags, ptr::null_mut(), None, None, None, None) {
+                ffi::SQLITE_OK => {}
+                code => return code,
+            }
+        }
+        sql_functions::define(conn)
+    }
+}
+
 impl Statements {
     /// # Safety
     /// `stmt` is a statement of this connection, whose mutex the caller holds.
     unsafe fn facts(&self, stmt: Statement) -> Facts {
-        let mut facts = Facts::default();
         // SAFETY: the caller's promise.
-        unsafe { glue_sqlite_inspect(stmt, &mut facts, function_cost, &self.has_regexp) };
-        facts
+        unsafe { facts_of(stmt, self.has_regexp) }
     }
 
     /// Registers or removes the SQL function `regexp`. Returns true if the registration has changed.
@@ -228,22 +275,14 @@ unsafe extern "C" fn glue_statements_free(state: *mut Statements) {
     });
 }
 
-/// Replaces SQLite's trim, instr, replace and unhex, and removes fts3_tokenizer. Returns SQLite's code.
+/// Defines the node's functions, also those that replace SQLite's own. Returns SQLite's code.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_statements_define_functions(state: &Statements, restriction: Restriction) -> c_int {
     or_fail_node(|| {
-        // SAFETY: the connection is open, and the name is static.
+        let conn = state.conn.raw;
+        // SAFETY: the connection is open.
         unsafe {
-            // With bound parameters it reveals and accepts addresses of code, however SQLite was compiled or configured.
-            let (conn, name, flags) = (state.conn.raw, c"fts3_tokenizer".as_ptr(), ffi::SQLITE_UTF8);
-            for count in [1, 2] {
-                match ffi::sqlite3_create_function_v2(conn, name, count, flags, ptr::null_mut(), None, None, None, None)
-                {
-                    ffi::SQLITE_OK => {}
-                    code => return code,
-                }
-            }
-            match sql_functions::define(state.conn.raw) {
+            match replace_functions(conn) {
                 ffi::SQLITE_OK => {
                     super::store::lease_functions::define(conn, |name| restriction.allows_node_function(name))
                 }
@@ -334,15 +373,9 @@ unsafe extern "C" fn glue_statements_admit(
         unsafe {
             let sql = text_of(stmt).to_bytes();
             let candidate = Candidate::of(sql).filter(|_| !state.backoff.skips(sql, is_behind))?;
-            let facts = state.facts(stmt);
-            let limits = facts.limits(candidate, is_behind, is_unlocked)?;
-            // After ANALYZE, and with LIKE, each new parameter may expire the plan.
-            match facts.is_expired {
-                true => {
-                    glue_sqlite_recompile(stmt).then(|| state.facts(stmt).limits(candidate, is_behind, is_unlocked))?
-                }
-                false => Some(limits),
-            }
+            limits_of(stmt, state.has_regexp, |facts| {
+                facts.limits(candidate, is_behind, is_unlocked)
+            })
         }
     })
     .unwrap_or_default()
@@ -539,7 +572,7 @@ extern "C" fn glue_restriction_of_flags(flags: u64) -> Restriction {
 
 /// Takes the arguments of SQLite's authorizer.
 #[unsafe(no_mangle)]
-unsafe extern "C" fn glue_judge_action(
+pub(super) unsafe extern "C" fn glue_judge_action(
     restriction: Restriction,
     action: c_int,
     third: *const c_char,

@@ -48,14 +48,14 @@ pub(super) fn check_request(rights: Rights, header: Header) -> Result<(), Refuse
 mod tests {
     use super::*;
 
-    /// The requests that need a cluster member's certificate are exactly CONNECT, PULSE, SESSIONS, STOP, PROGRESS, REPLICA and
+    /// The requests that need a cluster member's certificate are exactly CONNECT, PULSE, REPORT, SESSIONS, STOP, PROGRESS, REPLICA and
     /// METRICS. Requests that change the membership need an administrator's certificate.
     #[test]
     fn the_list_agrees_with_the_table_of_requests() {
         for kind in 0..=u8::MAX {
             let header = Header::parse(&[1, 0, 0, 0, kind, 0, 0, 0]);
             if header.check_request().is_ok() {
-                let is_for_members = matches!(kind, 11 | 203 | 220..=223 | 225);
+                let is_for_members = matches!(kind, 11 | 203 | 219..=223 | 225);
                 assert_eq!(needed(kind) == Rights::Member, is_for_members, "request {kind}");
                 assert!(!header.administers() || needed(kind) == Rights::Administrator);
             }

@@ -1,6 +1,7 @@
 //! Sums up a node's statements by their masked text, in bounded memory. Only a masked text that is new needs an allocation.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use dqlitepy_common::sql::Tokens;
 use twox_hash::XxHash3_64;
@@ -17,6 +18,35 @@ const TRANSACTION_VERBS: [&str; 6] = ["BEGIN", "SAVEPOINT", "RELEASE", "COMMIT",
 
 /// The hash of a line's text. 0 means none.
 pub(crate) type Key = u64;
+
+/// A statement without its literals, as its line shows it.
+#[derive(Clone)]
+pub(crate) struct Masked(Key, Arc<str>);
+
+impl Masked {
+    pub(crate) fn new(sql: &[u8], look_up: LookUp<'_>) -> Self {
+        let mut text = String::new();
+        mask_start(sql, look_up, &mut text);
+        Self(key_of(Subject::Statement, &text), text.into())
+    }
+
+    pub(crate) fn key(&self) -> Key {
+        self.0
+    }
+
+    pub(crate) fn text(&self) -> &str {
+        &self.1
+    }
+}
+
+fn mask_start(sql: &[u8], look_up: LookUp<'_>, out: &mut String) {
+    let start = &sql[..sql.len().min(LONGEST_SUMMED)];
+    mask(start, start.len() < sql.len(), Some(look_up), out);
+}
+
+fn key_of(subject: Subject, text: &str) -> Key {
+    XxHash3_64::oneshot(text.as_bytes()).wrapping_add(subject as u64).max(1)
+}
 
 struct Line {
     shown: StatementLine,
@@ -56,8 +86,7 @@ impl Ledger {
 
     fn line_of_unmasked(&mut self, sql: &[u8], look_up: LookUp<'_>) -> Key {
         let mut masked = std::mem::take(&mut self.masked);
-        let start = &sql[..sql.len().min(LONGEST_SUMMED)];
-        mask(start, start.len() < sql.len(), Some(look_up), &mut masked);
+        mask_start(sql, look_up, &mut masked);
         let key = self.line_of(Subject::Statement, &masked);
         self.masked = masked;
         key
@@ -65,7 +94,7 @@ impl Ledger {
 
     /// Returns the key of the line with this text, which it adds if necessary.
     pub(super) fn line_of(&mut self, subject: Subject, text: &str) -> Key {
-        let key = XxHash3_64::oneshot(text.as_bytes()).wrapping_add(subject as u64).max(1);
+        let key = key_of(subject, text);
         if !self.has(key) {
             if self.lines.len() >= LINES {
                 self.evict();

@@ -14,7 +14,7 @@ mod tests;
 use std::fs;
 
 pub(crate) use facts::{Facts, LONGEST_STATEMENT, Texts, Times};
-pub(crate) use ledger::LONGEST_SUMMED;
+pub(crate) use ledger::{LONGEST_SUMMED, Masked};
 pub(crate) use literals::Meaning;
 pub(crate) use monitor::{Cause, Limits, Monitor, Verdict};
 

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::facts::{EMPTY_IDLE, Facts, Texts, Times};
-use super::ledger::{Key, Ledger};
+use super::ledger::{Key, LONGEST_SUMMED, Ledger};
 use super::literals::{LookUp, without_literals};
 use crate::fork;
 use crate::log;
@@ -229,6 +229,22 @@ impl Monitor {
                 .map(|sql| format!(", which began with: {sql}"))
                 .unwrap_or_default()
         ));
+    }
+
+    /// Adds the reads that a worker has answered itself. Returns false if its report is malformed.
+    pub(crate) fn add_report(&self, entries: &[u8]) -> bool {
+        let Ok(lines) = StatementLine::decode_all(entries) else {
+            return false;
+        };
+        let mut ledger = self.ledger.lock();
+        for StatementLine { subject, text, totals } in lines {
+            // Masking leaves no control characters, and at most triples a text.
+            let is_masked = text.len() <= 4 * LONGEST_SUMMED && !text.contains(char::is_control);
+            let key = (subject == Subject::Statement && is_masked).then(|| ledger.line_of(subject, &text));
+            ledger.add(key.unwrap_or_default(), &totals);
+            self.statements[0].add_several(totals.calls, totals.time);
+        }
+        true
     }
 
     pub(crate) fn totals(&self) -> Vec<StatementLine> {

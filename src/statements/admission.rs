@@ -13,6 +13,8 @@ use super::{hash, text};
 pub(crate) const LARGEST_ROW: u32 = 64 * 1024;
 /// The limit for other values. At this size LIKE takes up to 10 ms, and most functions 0.1 ms.
 const LARGEST_VALUE: u32 = 16 * 1024;
+/// The limit in bytes for the patterns of LIKE and GLOB.
+pub(crate) const LONGEST_PATTERN: i32 = 64;
 /// The limit without the loop lock, for reads that use neither patterns nor search tables.
 const LARGEST_UNLOCKED: u32 = 128 * 1024;
 /// SQLite checks the length of a constant once at most, and uses NULL instead of a blob above the limit.
@@ -116,7 +118,7 @@ pub(crate) struct Facts {
 #[repr(C)]
 pub(crate) struct Limits {
     pub(crate) budget: u32,
-    largest_value: u32,
+    pub(crate) largest_value: u32,
     /// The statement calls functions, so it can be slow within its budget.
     is_timed: bool,
     /// The statement reads search tables, and must not run with the loop lock.

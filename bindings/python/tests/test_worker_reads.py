@@ -43,7 +43,7 @@ def processes(tmp_path):
         yield started[leader], started[leader - 1], worker
 
 
-def test_a_read_takes_one_request_and_no_thread_of_the_pool(processes):
+def test_a_read_takes_at_most_one_request_and_no_thread_of_the_pool(processes):
     _, follower, worker = processes
 
     def costs():
@@ -51,12 +51,15 @@ def test_a_read_takes_one_request_and_no_thread_of_the_pool(processes):
         assert worker(f"[{READ} for _ in range({READS})]") == [0] * READS
         return follower(REQUESTS) - requests, follower(POOL_SWITCHES) - switches
 
-    def is_cheap():
+    def is_within(least, most):
         requests, switches = costs()
-        return READS <= requests < 1.5 * READS and switches < READS / 10
+        return least <= requests < most and switches < READS / 10
 
     # A busy machine may keep the node from publishing its state in time.
-    wait_until(is_cheap, 20, costs)
+    wait_until(lambda: is_within(0, READS / 10), 20, costs)
+    # After this PRAGMA the worker leaves all reads to the node.
+    worker("c.execute('PRAGMA automatic_index = ON')")
+    wait_until(lambda: is_within(READS, 1.5 * READS), 20, costs)
 
 
 def test_a_read_sees_each_write_that_another_host_has_acknowledged(processes):

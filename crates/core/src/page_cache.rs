@@ -1,6 +1,8 @@
 //! Caches the pages of one database for all connections of a process. A commit drops only the pages that it has changed.
 
-use crate::pages::{Field, PAGE_SIZE, Page, PageSource, Position, new_page};
+use std::collections::BTreeMap;
+
+use crate::pages::{Field, MOST_FETCHED, PAGE_SIZE, Page, PageSource, Position, new_page};
 use crate::variation::{keeps, tunable};
 use crate::wire::Update;
 
@@ -51,6 +53,30 @@ impl State {
     }
 }
 
+/// Decides how many pages to fetch: twice as many as before if the reader scans, up to `MOST_FETCHED`.
+#[derive(Default)]
+pub struct ReadAhead {
+    /// The page number just past the last fetch, and the number of pages in that fetch.
+    next: u32,
+    last_count: u32,
+}
+
+impl ReadAhead {
+    /// Returns the number of pages to fetch from page `number` on, in a database of `size` pages.
+    pub fn next(&mut self, number: u32, size: u32) -> u32 {
+        // A scan of a table meets the inner pages of its tree out of order, and skips them later.
+        let is_scan = (self.next..self.next.saturating_add(4)).contains(&number);
+        let count = if is_scan {
+            (2 * self.last_count.max(1)).min(MOST_FETCHED)
+        } else {
+            1
+        };
+        let count = count.min(size.saturating_sub(number) + 1);
+        (self.next, self.last_count) = (number.saturating_add(count), count);
+        count
+    }
+}
+
 struct Entry {
     /// The earliest Raft log index at which the page is known to have the cached content.
     since: u64,
@@ -64,12 +90,11 @@ pub struct Cache {
     /// record of page changes, and the lineage is that record's random id. A new id resets the cache, because the node may now have
     /// a different Raft log.
     lineages: [u64; 2],
-    /// The cached pages, indexed by page number. When the database shrinks, the pages beyond its new end are dropped. They could
+    /// The cached pages, by their numbers. When the database shrinks, the pages beyond its new end are dropped. They could
     /// otherwise become stale unnoticed, because nodes would not report them as changed if the database grew again.
-    pages: Vec<Option<Entry>>,
-    count: usize,
+    pages: BTreeMap<u32, Entry>,
     /// The page number of the last eviction. The next round-robin scan starts after it.
-    hand: usize,
+    hand: u32,
 }
 
 impl Cache {
@@ -136,8 +161,8 @@ impl Cache {
         for (at, (number, page)) in pages.iter().enumerate() {
             self.replace(*number, page.in_memory().filter(|_| at < tunable(MOST_PAGES / 4)));
         }
-        for number in size.saturating_add(1)..self.pages.len() as u32 {
-            self.replace(number, None);
+        if self.pages.last_key_value().is_some_and(|(last, _)| *last > size) {
+            self.pages.split_off(&(size + 1));
         }
         self.state
     }
@@ -145,7 +170,7 @@ impl Cache {
     /// Returns the content that page `number` has in the database version `state`, or None if that content is not cached.
     #[inline]
     pub fn get(&self, number: u32, state: &State) -> Option<&Page> {
-        let entry = self.pages.get(number as usize)?.as_ref()?;
+        let entry = self.pages.get(&number)?;
         let is_valid = state.epoch == self.state.epoch
             && (entry.since..=self.state.position.index).contains(&state.position.index);
         (is_valid || state.has_content_of(&self.state)).then_some(&entry.page)
@@ -163,46 +188,34 @@ impl Cache {
         is_current
     }
 
+    /// Returns the number of cached pages.
+    pub fn count(&self) -> usize {
+        self.pages.len()
+    }
+
     fn clear(&mut self) {
-        (self.pages, self.count) = (Vec::new(), 0);
+        self.pages.clear();
     }
 
     /// Replaces the cached page `number` with `content`. If `content` is None or memory is short, the old page is removed and
     /// nothing is cached in its place.
     fn replace(&mut self, number: u32, content: Option<&Page>) {
-        let at = number as usize;
-        let old = self.take(at);
-        let more = (at + 1).saturating_sub(self.pages.len());
-        let Some(content) = content.filter(|_| self.pages.try_reserve(more).is_ok()) else {
-            return;
-        };
-        self.pages.resize_with(self.pages.len() + more, || None);
-        if let Some(mut page) = old.or_else(|| self.evict()).or_else(new_page) {
+        let old = self.pages.remove(&number).map(|entry| entry.page);
+        let Some(content) = content else { return };
+        let is_full = self.count() >= tunable(MOST_PAGES);
+        if let Some(mut page) = old.or_else(|| is_full.then(|| self.evict())?).or_else(new_page) {
             *page = *content;
-            self.pages[at] = Some(Entry {
-                since: self.state.last_change,
-                page,
-            });
-            self.count += 1;
+            let since = self.state.last_change;
+            self.pages.insert(number, Entry { since, page });
         }
     }
 
-    fn take(&mut self, at: usize) -> Option<Box<Page>> {
-        let entry = self.pages.get_mut(at)?.take()?;
-        self.count -= 1;
-        Some(entry.page)
-    }
-
-    /// If the cache is full, evicts one page and returns its buffer. Eviction is round-robin rather than LRU, because SQLite's
-    /// own cache already keeps the most used pages.
-    fn evict(&mut self) -> Option<Box<Page>> {
-        if self.count < tunable(MOST_PAGES) {
-            return None;
-        }
-        (0..self.pages.len()).find_map(|_| {
-            self.hand = (self.hand + 1) % self.pages.len();
-            self.take(self.hand)
-        })
+    /// Evicts one page and returns its buffer. Eviction is round-robin rather than LRU, because SQLite's own cache already keeps
+    /// the most used pages.
+    pub fn evict(&mut self) -> Option<Box<Page>> {
+        let next = self.pages.range(self.hand.saturating_add(1)..).next();
+        self.hand = *next.or_else(|| self.pages.first_key_value())?.0;
+        self.pages.remove(&self.hand).map(|entry| entry.page)
     }
 }
 
@@ -273,6 +286,6 @@ mod tests {
         for number in 4..MOST_PAGES as u32 + 100 {
             cache.put(number, &[[1; PAGE_SIZE]], &state);
         }
-        assert_eq!(cache.pages.iter().flatten().count(), MOST_PAGES);
+        assert_eq!(cache.count(), MOST_PAGES);
     }
 }

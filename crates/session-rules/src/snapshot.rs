@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::memory;
-use crate::page_cache::{Cache, State};
+use crate::page_cache::{Cache, ReadAhead, State};
 use crate::paged::{LockKind, PagedSession, Wait};
-use crate::pages::{Field, MOST_BEHIND, MOST_FETCHED, PAGE_SIZE, Page, PageSource, delta};
+use crate::pages::{Field, MOST_BEHIND, PAGE_SIZE, Page, PageSource, delta};
 use crate::transport::Transport;
 use crate::variation::keeps;
 use crate::wire::Update;
@@ -49,9 +49,7 @@ pub struct Snapshot<Database: Shared> {
     pub state: State,
     /// The database's size in `state`, in pages, or 0 until page 1 has been read.
     size: u32,
-    /// The read-ahead state: (the page number just past the last fetch from the node, the number of pages in that fetch). If the
-    /// next fetch starts at or just after that page number, it asks for twice as many pages, up to `MOST_FETCHED`.
-    read_ahead: (u32, u32),
+    read_ahead: ReadAhead,
     /// The pages last fetched from the node, with the number of the first one. They are kept here only if the process's shared
     /// page cache has rejected them because the database has changed since this snapshot.
     fetched: (u32, Vec<Page>),
@@ -111,7 +109,7 @@ impl<Database: Shared> Snapshot<Database> {
             session,
             state,
             size: 0,
-            read_ahead: (0, 1),
+            read_ahead: ReadAhead::default(),
             fetched: (0, Vec::new()),
             is_provisional: !pending.is_empty(),
             may_run_again: kind == LockKind::Behind,
@@ -230,12 +228,7 @@ impl<Database: Shared> Snapshot<Database> {
             return Ok(());
         }
         database.renew(&mut self.session)?;
-        let (next, last_count) = self.read_ahead;
-        // A scan of a table meets the inner pages of its tree out of order, and skips them later.
-        let is_scan = (next..next.saturating_add(4)).contains(&number);
-        let count = if is_scan { (2 * last_count).min(MOST_FETCHED) } else { 1 };
-        let count = count.min(self.size.saturating_sub(number) + 1);
-        self.read_ahead = (number.saturating_add(count), count);
+        let count = self.read_ahead.next(number, self.size);
         let (state, fetched) = (&self.state, &mut self.fetched);
         let mut take = |pages: &[Page]| {
             copy(&pages[0]);

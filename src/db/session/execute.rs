@@ -16,7 +16,7 @@ use super::lost_leaders::LostLeaders;
 use super::replay::{self, recording, recovery, survey};
 use super::transaction::{Cause, RAISE_TIMEOUT, Transaction, lost_error};
 use super::variants::{self, READ_ONLY};
-use super::{Attempt, Changes, Place, Session, local_reads, pipelined, receipts};
+use super::{Attempt, Changes, Place, Session, local_reads, pipelined, receipts, worker};
 use crate::db::sql::value::check_text;
 use crate::db::sql::{Kind as Sql, Statement, Variant};
 use crate::error::{Error, Kind, Result};
@@ -341,6 +341,11 @@ impl Session {
             .filter(|_| statement.kind == Sql::Read && !call.continues())
         {
             self.apply_counters(rowid, statement, deadline)?;
+        }
+        if let Call::Query(params, _, receiver) = call
+            && worker::try_read(self, statement, *params, receiver, deadline)?
+        {
+            return Ok(Changes::default());
         }
         let text = self
             .settings

@@ -36,6 +36,7 @@ pub(super) mod unseen;
 mod unused;
 pub(super) mod variants;
 mod whole;
+pub(super) mod worker;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

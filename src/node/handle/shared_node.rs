@@ -148,6 +148,7 @@ impl SharedNode {
     }
 
     pub(super) fn leave(&self, deadline: Instant) -> Result<()> {
+        crate::db::report_worker_reads(deadline);
         depart(&self.keeper, &self.claims, deadline)
     }
 

@@ -92,6 +92,8 @@ pub(crate) struct EngineCallbacks {
     tls: Option<Arc<Tls>>,
     /// The name and the checksum of each extension, for the profile.
     pub(super) extensions: OnceLock<Vec<(String, u64)>>,
+    /// Stays empty on a node with extensions.
+    pub(super) worker_terms: OnceLock<crate::wire::WorkerTerms>,
     pub(super) note: OnceLock<Arc<Mutex<String>>>,
     pub(super) start_check: OnceLock<Arc<StartCheck>>,
     unreached: Arc<Unreached>,
@@ -134,6 +136,7 @@ impl EngineCallbacks {
             prepared: AtomicBool::new(false),
             lost: OnceLock::new(),
             extensions: OnceLock::new(),
+            worker_terms: OnceLock::new(),
             note: OnceLock::new(),
             start_check: OnceLock::new(),
             wakes: Mutex::new(Vec::new()),

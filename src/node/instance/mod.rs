@@ -185,6 +185,12 @@ impl Instance {
         };
         let listed = set.extensions.all.iter().map(|it| (it.name.clone(), it.checksum));
         self.callbacks.extensions.get_or_init(|| listed.collect());
+        if set.extensions.all.is_empty() {
+            self.callbacks.worker_terms.get_or_init(|| crate::wire::WorkerTerms {
+                build: engine::reader::build_id(),
+                slow_ms: set.sessions.slow_statement.map_or(0, |time| time.as_millis() as u64),
+            });
+        }
         self.callbacks.reads().begin();
         let owner: Arc<dyn engine::Owner> = Arc::<EngineCallbacks>::clone(&self.callbacks);
         let engine = Engine::start(&options, owner).map_err(|error| files::explain_failed_start(&self.dir, error))?;

@@ -69,11 +69,11 @@ extern "C" fn glue_store_is_sound(storage: &Storage) -> bool {
     or_default(|| storage.store.is_sound())
 }
 
-/// Starts to keep the database's earlier states, if necessary. False: there is no such database.
+/// Starts to record the database's changes, and for any client but a worker also its earlier states. False: there is no such database.
 #[unsafe(no_mangle)]
-extern "C" fn glue_store_open_history(storage: &Storage, name: Text, record: &mut RawRecord) -> bool {
+extern "C" fn glue_store_open_history(storage: &Storage, name: Text, is_worker: bool, record: &mut RawRecord) -> bool {
     or_default(|| {
-        let opened = storage.store.open_history(name.bytes());
+        let opened = storage.store.open_history_for(name.bytes(), !is_worker);
         (record.lineage, record.oldest) = opened.unwrap_or_default();
         opened.is_some()
     })

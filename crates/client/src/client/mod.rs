@@ -13,6 +13,7 @@ pub use connection::cluster_id::{ClusterId, Identity};
 pub use connection::interrupt::{Cancel, Wake, WakeSlot, cancelled, interrupted};
 pub use connection::queries::{Member, members, members_of, who_leads};
 pub use connection::recovery::proven_successor;
+pub use connection::shared_state::Published;
 pub use connection::stall::{ask_unless_absent, has_other_tls, is_absent, is_stall, is_stalled, stall};
 pub use connection::{Body, Broken, Conn, Incoming};
 pub use leader::connector::Connector;

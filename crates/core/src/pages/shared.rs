@@ -65,6 +65,15 @@ impl SharedState {
         }
     }
 
+    /// Returns the index that the node has applied at this moment, however old that is.
+    pub fn applied(&self) -> Seen {
+        match self.index.load(SeqCst) {
+            _ if self.owner.load(SeqCst) & THREAD_ID == 0 => Seen::Unknown,
+            CHANGING => Seen::Changing,
+            _ => Seen::Current(self.applied.load(SeqCst)),
+        }
+    }
+
     /// Reads the published state. The caller must take the time `now` after its database read has begun, because an earlier time
     /// could make an expired state appear valid.
     pub fn look(&self, now: u64) -> Seen {

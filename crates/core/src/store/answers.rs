@@ -258,11 +258,15 @@ impl Store {
     /// Starts keeping the database's history (its earlier states), unless the history is kept already. Returns (the history's id,
     /// the earliest log index at which the database can be read), or None if the database is unknown.
     pub fn open_history(&self, name: &[u8]) -> Option<(u64, u64)> {
+        self.open_history_for(name, true)
+    }
+
+    /// Like `open_history`. Without `needs_versions`, the history may keep only the numbers of the changed pages.
+    pub fn open_history_for(&self, name: &[u8], needs_versions: bool) -> Option<(u64, u64)> {
         let catalog = &mut *self.catalog.lock();
-        if catalog.history.get(name).is_none() {
-            catalog
-                .history
-                .open(&catalog.databases.get(name)?.name, catalog.applied.0);
+        if (catalog.history.get(name)).is_none_or(|record| needs_versions && !record.keeps_versions()) {
+            let name = &catalog.databases.get(name)?.name;
+            catalog.history.open(name, catalog.applied.0, needs_versions);
         }
         catalog.history.get(name).map(|record| (record.lineage, record.oldest))
     }
@@ -305,10 +309,12 @@ impl Store {
     }
 
     /// Returns the response to a FETCH request: `count` pages from page `first` on, as of log index `index`. The store must still
-    /// hold the database's version at that index. Returns None if the database is unknown or its changes are not tracked.
+    /// hold the database's version at that index. Returns None if the database is unknown, or if those pages were not kept.
     pub fn fetch(&self, name: &[u8], index: u64, first: u32, count: u32) -> Option<Answer> {
         let mut catalog = self.catalog.lock();
-        let earlier = catalog.history.get_mut(name)?.read_at(index);
+        let record = catalog.history.get_mut(name);
+        let record = record.filter(|it| !it.has_lost(index, first..first.saturating_add(count)))?;
+        let earlier = record.read_at(index);
         let tree = earlier.or_else(|| catalog.tree_of(name))?;
         Some(Answer::new(
             8 + count as usize * (8 + PAGE_SIZE),

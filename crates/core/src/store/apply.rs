@@ -172,7 +172,10 @@ impl Store {
             && command.part.is_none()
             && !self.is_in_files()
             && Arc::strong_count(&inner.state) == 1
-            && catalog.history.get(&database.name).is_none();
+            && catalog
+                .history
+                .get(&database.name)
+                .is_none_or(|it| !it.keeps_versions());
         let own = (is_own && command.part.is_none()).then(|| own_change(inner, entry));
         let mut change = match own.transpose()?.flatten() {
             Some(change) => change,
@@ -196,6 +199,9 @@ impl Store {
         };
         let is_recorded = catalog.history.get(&database.name).is_some() && !change.deletes;
         let mut step = is_recorded.then(|| self.step(inner, entry.index, &change, size));
+        if let Some(step) = step.as_mut().filter(|_| reuses_frames) {
+            step.before = Tree::default();
+        }
         let before = inner.state.share();
         match command.part {
             Some(part) => {

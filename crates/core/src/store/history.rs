@@ -35,6 +35,9 @@ const PARTS: usize = 8;
 /// A database that loses so many pages (16 MiB) has *shrunk*. Its larger versions expire early, because its user wants the space.
 const SHRUNK_BY: u32 = 4096;
 
+/// How many page changes a record without versions keeps.
+const MOST_NOTED: usize = 2 * MOST_LISTED;
+
 /// The change that one log entry made to a database.
 pub(super) struct Step {
     pub(super) index: u64,
@@ -56,6 +59,9 @@ pub(super) struct Record {
     /// The earliest log index at which the database can still be read.
     pub(super) oldest: u64,
     steps: VecDeque<Step>,
+    /// Takes the place of `steps` while only workers have asked: each changed page's log index and number. A worker can leave its
+    /// statement to the node, so it needs no earlier versions.
+    noted: Option<VecDeque<(u64, u32)>>,
     /// The sums of `cost` and of `slots` over the steps.
     used: (usize, usize),
     /// The log index at which the database last shrank, and when that was or a reader last needed a larger version.
@@ -90,20 +96,58 @@ impl Record {
 
     /// Returns the highest log index whose entry may have changed the database.
     pub(super) fn last_change(&self) -> u64 {
-        self.steps.back().map_or(self.oldest, |step| step.index)
+        let noted = self.noted.as_ref().and_then(|it| Some(it.back()?.0));
+        self.steps
+            .back()
+            .map(|step| step.index)
+            .or(noted)
+            .unwrap_or(self.oldest)
+    }
+
+    pub(super) fn keeps_versions(&self) -> bool {
+        self.noted.is_none()
+    }
+
+    fn noted_after(&self, index: u64) -> impl Iterator<Item = u32> {
+        let after = self
+            .noted
+            .iter()
+            .flat_map(move |it| it.range(it.partition_point(|it| it.0 <= index)..));
+        after.map(|(_, number)| *number)
+    }
+
+    /// Returns true if one of these pages has changed after the log index `index`, and its former content was not kept.
+    pub(super) fn has_lost(&self, index: u64, numbers: Range<u32>) -> bool {
+        self.noted_after(index).any(|number| numbers.contains(&number))
+    }
+
+    /// Adds a step to a record without versions. Returns false for other records.
+    fn note(&mut self, step: &Step) -> bool {
+        let Some(noted) = &mut self.noted else { return false };
+        let Some(numbers) = &step.numbers else {
+            noted.clear();
+            self.oldest = step.index;
+            return true;
+        };
+        let surplus = (noted.len() + numbers.len()).saturating_sub(tunable(MOST_NOTED));
+        if let Some((index, _)) = noted.drain(..surplus.min(noted.len())).next_back() {
+            self.oldest = self.oldest.max(index);
+        }
+        noted.extend(numbers.iter().map(|number| (step.index, *number)));
+        true
     }
 
     /// Returns the numbers of the pages that were overwritten or truncated after the log index `since`, in ascending order.
     /// Returns None if there are too many.
     pub(super) fn changed(&self, since: u64) -> Option<Vec<u32>> {
-        let mut numbers = BTreeSet::<u32>::new();
+        let mut numbers: BTreeSet<u32> = self.noted_after(since).collect();
         for step in self.steps_after(since) {
             numbers.extend(step.numbers.as_ref()?);
             if numbers.len() > tunable(MOST_LISTED) {
                 return None;
             }
         }
-        Some(numbers.into_iter().collect())
+        (numbers.len() <= tunable(MOST_LISTED)).then(|| numbers.into_iter().collect())
     }
 
     /// Returns the database's pages as of log index `index`, which must be at least `self.oldest`. Returns None if the database
@@ -134,16 +178,22 @@ pub(super) struct History {
 }
 
 impl History {
-    /// Returns the change history of a database. If there is none, starts one that records the changes after log index `applied`.
-    pub(super) fn open(&mut self, database: &Name, applied: u64) -> &Record {
-        self.records.entry(Arc::clone(database)).or_insert_with(|| Record {
+    /// Returns the change history of a database. If there is none, or if it lacks the versions that the caller needs, it starts after
+    /// log index `applied`.
+    pub(super) fn open(&mut self, database: &Name, applied: u64, needs_versions: bool) -> &Record {
+        let record = self.records.entry(Arc::clone(database)).or_insert_with(|| Record {
             lineage: random().max(1),
             oldest: applied,
             steps: VecDeque::new(),
+            noted: Some(VecDeque::new()),
             used: (0, 0),
             shrunk_at: None,
             peak: 0,
-        })
+        });
+        if record.noted.take_if(|_| needs_versions).is_some() {
+            record.oldest = applied;
+        }
+        record
     }
 
     pub(super) fn get(&self, database: &[u8]) -> Option<&Record> {
@@ -173,6 +223,9 @@ impl History {
     /// Records a change; `trim` has to follow. `allowance` is an additional cap in bytes. `has_readers` is true if a client may be
     /// reading the database.
     pub(super) fn add(&mut self, database: &Name, step: Step, allowance: Option<u64>, has_readers: bool) {
+        if self.records.get_mut(database).is_some_and(|record| record.note(&step)) {
+            return;
+        }
         self.allowed = allowance.map_or(usize::MAX, |bytes| bytes as usize / PAGE_SIZE);
         let is_too_large = step.cost > self.allowed || (!has_readers && self.exceeds((step.cost, step.slots)));
         if is_too_large {
@@ -348,13 +401,43 @@ mod tests {
             slots: 0,
             time: Instant::now(),
         };
-        history.open(&name.into(), 1);
+        history.open(&name.into(), 1, true);
         history.add(&name.into(), step, limit, name == b"read");
         history.trim(Instant::now, |name, at| name == b"read" && at.contains(&read));
     }
 
     fn oldest(history: &History, name: &[u8]) -> u64 {
         history.get(name).unwrap().oldest
+    }
+
+    #[test]
+    fn a_record_for_workers_lists_the_changed_pages_and_keeps_none() {
+        let (mut history, name) = (History::default(), Name::from(&b"app"[..]));
+        let lineage = history.open(&name, 1, false).lineage;
+        let last = MOST_NOTED as u64;
+        for index in 2..=last {
+            let step = Step {
+                index,
+                before: Tree::default(),
+                numbers: Some(vec![1, index as u32]),
+                cost: 2,
+                slots: 2,
+                time: Instant::now(),
+            };
+            history.add(&name, step, None, false);
+        }
+        assert_eq!((history.kept, history.slots), (0, 0));
+        let (record, page) = (history.open(&name, last, false), last as u32);
+        assert_eq!((record.oldest, record.last_change()), (last / 2, last));
+        assert_eq!(record.changed(last - 2), Some(vec![1, page - 1, page]));
+        assert!(record.has_lost(last - 1, page..page + 1) && !record.has_lost(last - 1, 2..page));
+
+        let record = history.open(&name, last, true);
+        assert_eq!(
+            (record.lineage, record.oldest, record.keeps_versions()),
+            (lineage, last, true)
+        );
+        assert!(history.open(&name, last, false).keeps_versions());
     }
 
     #[test]

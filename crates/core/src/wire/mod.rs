@@ -51,7 +51,7 @@ pub use crate::pages::Fingerprint;
 pub use cursor::Malformed;
 pub use files::{Files, Piece};
 pub use params::Params;
-pub use profile::{LeaderPriority, Profile};
+pub use profile::{LeaderPriority, Profile, WorkerTerms};
 pub use refused::Refused;
 pub use release::{Compatibility, Release};
 pub use request::{When, encode_empty, encode_failure, encode_metrics, encode_more};

@@ -33,6 +33,7 @@ const UNCHECKED: u64 = 1 << 33;
 const SINCE_0_9: u64 = 1 << 36;
 const COMPATIBILITY: u64 = 1 << 37;
 const STOPS_READS: u64 = 1 << 38;
+const WORKER_TERMS: u64 = 1 << 39;
 /// Features that every compatible node has. Clients of 0.9 test them one by one, so every profile has to announce them.
 const FEATURES: u64 = 16 | 32 | 64 | 4096 | 1 << 18 | 7 << 20 | 1 << 25 | 1 << 27 | 1 << 30;
 
@@ -46,6 +47,15 @@ pub enum LeaderPriority {
     Normal,
     Preferred,
     Urgent,
+}
+
+/// What a worker needs to know to run a SELECT in its node's place.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WorkerTerms {
+    /// Identifies the code that runs SQL.
+    pub build: u64,
+    /// The node logs statements that take so long. 0: none.
+    pub slow_ms: u64,
 }
 
 /// A node's description of itself.
@@ -75,6 +85,8 @@ pub struct Profile {
     pub compatibility: Compatibility,
     /// The node ends a read at INTERRUPT, and can begin a result with a short part. [protocol 7.1]
     pub stops_reads: bool,
+    /// None if the node has extensions, which may replace any function.
+    pub worker_terms: Option<WorkerTerms>,
 }
 
 impl Profile {
@@ -151,6 +163,7 @@ impl Profile {
             (true, FEATURES | SINCE_0_9 | COMPATIBILITY),
             (self.node_id.is_some(), NODE_ID),
             (self.stops_reads, STOPS_READS),
+            (self.worker_terms.is_some(), WORKER_TERMS),
         ];
         put_u64(flags.iter().filter(|(set, _)| *set).map(|(_, bit)| bit).sum(), out);
         put_u64(self.certificate_expiry.unwrap_or(0), out);
@@ -172,6 +185,10 @@ impl Profile {
             put_u64(id, out);
         }
         put_u64(self.compatibility.to_word(), out);
+        if let Some(terms) = self.worker_terms {
+            put_u64(terms.build, out);
+            put_u64(terms.slow_ms, out);
+        }
     }
 
     /// Decodes a node's description of itself from the body of a NODE response. Returns None if the node has sent no description.
@@ -210,6 +227,13 @@ impl Profile {
             compatibility: match flags & COMPATIBILITY {
                 0 => Compatibility::unstated(flags & SINCE_0_9 != 0),
                 _ => Compatibility::from_word(from.u64("releases")?),
+            },
+            worker_terms: match flags & WORKER_TERMS {
+                0 => None,
+                _ => Some(WorkerTerms {
+                    build: from.u64("build")?,
+                    slow_ms: from.u64("slow statements")?,
+                }),
             },
         }))
     }
@@ -250,6 +274,7 @@ mod tests {
         assert_eq!(Profile::decode(&body).unwrap(), None);
         let profile = Profile {
             is_empty: true,
+            worker_terms: Some(WorkerTerms { build: 7, slow_ms: 9 }),
             node_id: Some(7),
             secret_ids: vec!["0123ABCD".to_owned(), "4567ABCD".to_owned()],
             client_expiry: Some(("app".to_owned(), 7)),

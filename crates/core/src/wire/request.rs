@@ -102,6 +102,7 @@ impl<'a> Request<'a> {
             Self::ExecSql { sql, params, .. } | Self::QuerySql { sql, params, .. } => (sql.len(), params),
             Self::Prepare { sql, .. } => (sql.len(), Params::NONE),
             Self::Open { name, vfs, .. } => (name.len() + vfs.len(), Params::NONE),
+            Self::Report { lines } => (lines.len(), Params::NONE),
             Self::Dump { name } => (name.len(), Params::NONE),
             Self::Connect { address, .. } | Self::Pulse { address, .. } | Self::Add { address, .. } => {
                 (address.len(), Params::NONE)

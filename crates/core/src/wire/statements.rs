@@ -65,6 +65,11 @@ impl StatementLine {
         }
         put_text(self.text.as_bytes(), out);
     }
+
+    /// Decodes entries up to a word of 0, as the request REPORT has them.
+    pub fn decode_all(bytes: &[u8]) -> Result<Vec<Self>, Malformed> {
+        lines(&mut Cursor::new(bytes))
+    }
 }
 
 pub(super) fn lines(from: &mut Cursor<'_>) -> Result<Vec<StatementLine>, Malformed> {

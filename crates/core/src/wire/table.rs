@@ -217,6 +217,8 @@ requests! {
             flags: u64 as OptionalWord };
     215 SNAPSHOT_AT, schemas 0..=0 else 1005, served by leader, sent by client
         => SnapshotAt { lineage: u64 as Word, index: u64 as Word, at: u64 as Word };
+    219 REPORT, schemas 0..=0 else 1005, served by any, sent by client
+        => Report { lines: &'a [u8] as Blob };
     220 SESSIONS, schemas 0..=0 else 1005, served by any, sent by client
         => Sessions { flags: u64 as Word };
     221 STOP, schemas 0..=0 else 1005, served by any, sent by client

@@ -21,9 +21,19 @@ pub struct Histogram {
 impl Histogram {
     #[inline]
     pub fn add(&self, nanos: u64) {
+        self.add_several(1, nanos);
+    }
+
+    /// Counts `count` durations with the sum `nanos`, all in the bucket of their mean.
+    #[inline]
+    pub fn add_several(&self, count: u64, nanos: u64) {
+        let mean = nanos / count.max(1);
         // Most durations are in the first buckets, so a binary search would take longer.
-        let bucket = BOUNDS.iter().position(|micros| nanos <= micros * 1000);
-        for (counter, more) in [(&self.buckets[bucket.unwrap_or(BOUNDS.len())], 1), (&self.nanos, nanos)] {
+        let bucket = BOUNDS.iter().position(|micros| mean <= micros * 1000);
+        for (counter, more) in [
+            (&self.buckets[bucket.unwrap_or(BOUNDS.len())], count),
+            (&self.nanos, nanos),
+        ] {
             counter.store(counter.load(Ordering::Relaxed).wrapping_add(more), Ordering::Relaxed);
         }
     }

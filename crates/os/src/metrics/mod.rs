@@ -55,9 +55,11 @@ pub enum Count {
     ReplayMismatches,
     ResolvedConflicts,
     UnresolvedConflicts,
+    WorkerReads,
+    RepeatedWorkerReads,
 }
 
-const COUNTS: [(&str, &str); 18] = [
+const COUNTS: [(&str, &str); 20] = [
     (
         "retries_total",
         "Statements that were sent again because they had not run.",
@@ -114,6 +116,14 @@ const COUNTS: [(&str, &str); 18] = [
     (
         "unresolved_conflicts_total",
         "Transactions with replay that wrote after another commit, and got SQLITE_BUSY_SNAPSHOT.",
+    ),
+    (
+        "worker_reads_total",
+        "Reads that this process answered itself, although another one runs its node.",
+    ),
+    (
+        "repeated_worker_reads_total",
+        "Reads that this process tried to answer itself, and then sent to the node.",
     ),
 ];
 

@@ -27,7 +27,7 @@ use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::monitoring;
 use crate::statements::restriction::Restriction;
-use crate::wire::{Fingerprint, Request, Response, Writer, host_mark};
+use crate::wire::{Fingerprint, Request, Response, WorkerTerms, Writer, host_mark};
 
 /// The OPEN flag for a connection that reads the node's local replica, even on a follower. [protocol 5]
 const OPEN_LOCAL: u64 = 1;
@@ -38,6 +38,8 @@ const LONGEST_PAUSE: Duration = Duration::from_millis(100);
 /// The interval at which a connection renews its token. The search for a receipt starts at the token's log index, which must stay
 /// recent, because the members discard the receipts of old entries.
 const RENEW: Duration = Duration::from_secs(5);
+/// For so long, a worker may go on reading its own pages after the node has closed the connection.
+const BETWEEN_LOOKS: Duration = Duration::from_millis(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
@@ -86,6 +88,16 @@ struct Live {
     pipelined: Option<pipelined::Open>,
     /// What came with the last RESULT.
     fingerprint: Option<Fingerprint>,
+    worker: WorkerState,
+}
+
+/// What the reads in the caller's process know about a connection.
+#[derive(Default)]
+pub(super) struct WorkerState {
+    pub(super) is_beside_node: Option<bool>,
+    /// The id of the database's change history, from the last answer to VERSION, and the time of that answer.
+    pub(super) lineage: Option<(u64, Instant)>,
+    seen_open: Option<Instant>,
 }
 
 impl Connection {
@@ -205,6 +217,20 @@ impl Connection {
     pub(in crate::db) fn conn(&mut self) -> Attempt<&mut Conn> {
         let closed = || Failed::NotRun(Error::internal("not connected"));
         self.live.conn.as_mut().ok_or_else(closed)
+    }
+
+    pub(super) fn worker(&mut self) -> &mut WorkerState {
+        &mut self.live.worker
+    }
+
+    /// Returns None if reads in the caller's process would not save requests, or if the node has ended the session.
+    pub(super) fn check_for_worker(&mut self, now: Instant) -> Option<WorkerTerms> {
+        let conn = self.live.conn.as_ref().filter(|conn| !conn.lacks_shared_state())?;
+        let seen_open = &mut self.live.worker.seen_open;
+        if seen_open.is_none_or(|seen| now >= seen + BETWEEN_LOOKS) {
+            *seen_open = Some(conn.is_silent().then_some(now)?);
+        }
+        conn.worker_terms
     }
 
     pub(super) fn is_open(&self) -> bool {

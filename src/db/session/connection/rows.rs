@@ -78,7 +78,11 @@ impl<'a> Receiver<'a> {
         }
     }
 
-    /// Takes the rows of a write from its receipt, which stores them without an end marker.
+    pub(in crate::db::session) fn has_room_for(&self, size: usize) -> bool {
+        size as u64 <= self.max_size
+    }
+
+    /// Takes rows without an end marker, as a write's receipt stores them and a worker's own read returns them.
     pub(in crate::db) fn take_stored(&mut self, mut body: Vec<u8>) -> Result<()> {
         memory::reserve(&mut body, 8, "rows")?;
         body.extend_from_slice(&[0xff; 8]);

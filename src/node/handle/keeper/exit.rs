@@ -34,6 +34,7 @@ extern "C" fn on_exit() {
 fn stop_nodes() {
     let keepers = KEEPERS.get().lock().take().unwrap_or_default();
     let limit = Instant::now() + limits::STOP.get();
+    crate::db::report_worker_reads(limit);
     let deadline = end_of_drain(limit);
     let (stopping, stopped) = mpsc::channel::<()>();
     // The extension's transactions continue after a takeover, so only handles need the stop.

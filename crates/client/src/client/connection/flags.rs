@@ -10,6 +10,7 @@ const RESET_DESCRIBES: u8 = 2;
 const COUNT_CHANGES: u8 = 4;
 /// The unit of three bits with the size of a first part.
 const FIRST_PART: u8 = 8;
+const OF_WORKER: u8 = 64;
 
 impl Conn {
     /// Makes the node reset the connection before the next request. If that is not possible, the node closes the database, and the
@@ -36,6 +37,11 @@ impl Conn {
             self.next_flags |= level * FIRST_PART;
         }
         shortens
+    }
+
+    /// Says that the next request, a VERSION or FETCH, serves a session's own SELECT and not the SQLite extension.
+    pub fn mark_next_as_workers(&mut self) {
+        self.next_flags |= OF_WORKER;
     }
 
     /// Call it after encoding a request. Flags are only set while the queue is empty, so that request is the first in `out`.

@@ -9,7 +9,7 @@ mod greeting;
 pub(super) mod interrupt;
 pub(super) mod queries;
 pub(super) mod recovery;
-mod shared_state;
+pub(super) mod shared_state;
 pub(super) mod stall;
 pub(super) mod successor;
 mod transport;
@@ -25,7 +25,7 @@ use crate::limits;
 use crate::memory;
 use crate::metrics::{Count, Metrics};
 use crate::net::{Cause, Stream, Waker, was_refused};
-use crate::wire::{HEADER_LEN, Header, Malformed, Request, Response, VERSION, When};
+use crate::wire::{HEADER_LEN, Header, Malformed, Request, Response, VERSION, When, WorkerTerms};
 use successor::{FindSuccessor, Leader, Probe};
 
 /// The initial size of a connection's receive buffer, in bytes. A buffer that has grown beyond `KEPT` shrinks back to this size.
@@ -65,6 +65,7 @@ pub struct Conn {
     pub is_ours: bool,
     /// Whether the node ends a read at INTERRUPT.
     pub stops_reads: bool,
+    pub worker_terms: Option<WorkerTerms>,
     /// Whether the answer to an INTERRUPT has yet to be read, and discarded.
     awaits_empty: bool,
     /// Whether the last message was an error which says that the transaction is still open. [protocol 2]
@@ -149,6 +150,7 @@ impl Conn {
             cluster: None,
             is_ours: false,
             stops_reads: false,
+            worker_terms: None,
             awaits_empty: false,
             has_kept_transaction: false,
             next_flags: 0,
@@ -449,6 +451,11 @@ impl Conn {
             cause: Cause::of(&error),
             reason: format!("sending {name}: {error}"),
         })
+    }
+
+    /// Returns true if the node has neither closed the connection nor sent anything. Takes a system call.
+    pub fn is_silent(&self) -> bool {
+        self.filled.is_empty() && self.stream.speaks().is_none()
     }
 
     /// Fails and drops the queued requests if the node has closed the connection or has sent unrequested data.

@@ -5,9 +5,19 @@ use std::time::{Duration, Instant};
 use super::{Broken, Conn, garbled};
 use crate::wire::{Profile, Request};
 
-/// A callback that reads a log index from shared memory. That index includes every acknowledged write, or with an age every
-/// write that is older. The callback returns None if the caller must send a request instead.
-type CurrentIndex = Box<dyn Fn(Option<Duration>) -> Option<u64> + Send + Sync>;
+/// Selects an applied log index in a node's shared memory.
+#[derive(Clone, Copy)]
+pub enum Published {
+    /// One that includes every acknowledged write.
+    Current,
+    /// One that includes the writes that are older than this.
+    Within(Duration),
+    /// The node's newest one, however old that is.
+    Applied,
+}
+
+/// A callback that reads a log index from shared memory. It returns None if the caller must send a request instead.
+type CurrentIndex = Box<dyn Fn(Published) -> Option<u64> + Send + Sync>;
 
 /// Whether a connection can read its node's log index from shared memory, which saves a request.
 #[derive(Default)]
@@ -67,10 +77,26 @@ impl Conn {
     /// another host. If `needs_lease` is true, also returns None unless the node has a lease.
     pub fn unchanged_version(&self, needs_lease: bool) -> Option<u64> {
         let index = match &self.watch {
-            Watch::Shared(current_index) => current_index((!needs_lease).then_some(Duration::MAX)),
+            Watch::Shared(current_index) => current_index(match needs_lease {
+                true => Published::Current,
+                false => Published::Within(Duration::MAX),
+            }),
             Watch::NotAsked | Watch::Wanted | Watch::Unavailable => self.stream.settled(needs_lease),
         };
         index.filter(|index| *index == self.version)
+    }
+
+    /// Returns an index from the shared memory of a node in another process.
+    pub fn published(&self, wanted: Published) -> Option<u64> {
+        match &self.watch {
+            Watch::Shared(current_index) => current_index(wanted),
+            Watch::NotAsked | Watch::Wanted | Watch::Unavailable => None,
+        }
+    }
+
+    /// Returns true if this process has turned out to be unable to read that memory.
+    pub fn lacks_shared_state(&self) -> bool {
+        matches!(self.watch, Watch::Unavailable)
     }
 
     /// Takes an applied index from an answer. The node answers before it publishes that index, so `unchanged_version` could still
@@ -84,7 +110,7 @@ impl Conn {
     /// Returns true if the node is known, without a request, to have applied every acknowledged write, or those older than `age`.
     pub fn is_current(&self, age: Option<Duration>) -> bool {
         match &self.watch {
-            Watch::Shared(current_index) => current_index(age).is_some(),
+            Watch::Shared(current_index) => current_index(age.map_or(Published::Current, Published::Within)).is_some(),
             Watch::NotAsked | Watch::Wanted | Watch::Unavailable => self.stream.settled(true).is_some(),
         }
     }

@@ -194,6 +194,19 @@ impl Connector {
         self.host_node.as_deref()
     }
 
+    /// Returns the address of the node that this process shares through its directory.
+    pub fn shared_node(&self) -> Option<&str> {
+        self.dialer.shared.as_deref()
+    }
+
+    pub fn runs_node(&self) -> bool {
+        self.dialer.local.as_ref().is_some_and(|local| local.is_in_process())
+    }
+
+    pub fn tls(&self) -> Option<&Arc<Tls>> {
+        self.dialer.tls.as_ref()
+    }
+
     /// Returns true if the host's node is the last known leader.
     pub fn host_node_leads(&self) -> bool {
         self.host_node()

@@ -1,0 +1,132 @@
+//! Limits the requests that attempts add. A missing page costs a request, as much as the whole statement costs on the node.
+//!
+//! A request costs one credit. An answer in this process earns one, and an answer of the node an eighth. So, apart from the first
+//! credits, a worker sends at most an eighth more requests than it would without attempts.
+
+use std::collections::HashMap;
+
+/// Balances count eighths.
+const CREDIT: i32 = 8;
+/// The highest balance of a text, and the lowest with which it gets an attempt.
+const MOST: i32 = 32 * CREDIT;
+const LEAST: i32 = 4 * CREDIT;
+/// The highest and the first balance of the shared account.
+const MOST_SHARED: i32 = 128 * CREDIT;
+/// The price of an attempt that has failed although it had its pages. The next one is likely to waste its time too.
+const FAILURE: i32 = 16 * CREDIT;
+const MOST_ACCOUNTS: usize = 4096;
+
+/// The hashes of a database's name, and of a text without its literals.
+pub(super) type Account = (u32, u32);
+
+#[derive(Clone, Copy)]
+pub(super) enum Outcome {
+    Answered,
+    LacksPages,
+    Failed,
+}
+
+/// Returns the credits that an attempt has used. Parsing a page of the schema takes about as long as a request, and a worker that
+/// alternates between many databases does that for every read.
+pub(super) fn cost(requests: u32, parsed_pages: u32) -> u32 {
+    requests + parsed_pages.min(16)
+}
+
+/// Texts share one account until their first loss. A text then takes its balance from there, so new texts create no credit.
+pub(super) struct Credits {
+    shared: i32,
+    own: HashMap<Account, i32>,
+}
+
+impl Default for Credits {
+    fn default() -> Self {
+        Self {
+            shared: MOST_SHARED,
+            own: HashMap::new(),
+        }
+    }
+}
+
+impl Credits {
+    /// Returns how many requests an attempt may send. None means that the node answers.
+    pub(super) fn allow(&mut self, account: Account) -> Option<u32> {
+        let balance = self.own.get(&account).copied().unwrap_or(self.shared.min(MOST));
+        if balance < LEAST {
+            self.add(account, 1);
+            return None;
+        }
+        Some((balance / CREDIT).unsigned_abs())
+    }
+
+    pub(super) fn settle(&mut self, account: Account, cost: u32, outcome: Outcome) {
+        let earned = match outcome {
+            Outcome::Answered => CREDIT,
+            Outcome::LacksPages => 1,
+            Outcome::Failed => 1 - FAILURE,
+        };
+        self.add(account, earned - cost.cast_signed() * CREDIT);
+    }
+
+    fn add(&mut self, account: Account, amount: i32) {
+        let to_shared = match self.own.get_mut(&account) {
+            Some(balance) => {
+                let surplus = (*balance + amount - MOST).max(0);
+                *balance += amount - surplus;
+                surplus
+            }
+            None if amount >= 0 => amount,
+            None => {
+                if self.own.len() >= MOST_ACCOUNTS {
+                    self.own.clear();
+                }
+                let taken = self.shared.min(MOST);
+                self.own.insert(account, taken + amount);
+                -taken
+            }
+        };
+        self.shared = MOST_SHARED.min(self.shared + to_shared);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the number of requests for a statement that misses so many pages.
+    fn read(credits: &mut Credits, account: Account, misses: u32) -> u32 {
+        let Some(allowed) = credits.allow(account) else {
+            return 1;
+        };
+        let (requests, outcome) = match misses <= allowed {
+            true => (misses, Outcome::Answered),
+            false => (allowed, Outcome::LacksPages),
+        };
+        credits.settle(account, requests, outcome);
+        requests + u32::from(misses > allowed)
+    }
+
+    #[test]
+    fn attempts_add_at_most_an_eighth_to_the_requests() {
+        const READS: u32 = 80_000;
+        for texts in [1, 100, READS] {
+            for misses in [0, 1, 2, 5, 100] {
+                let mut credits = Credits::default();
+                let requests: u32 = (0..READS).map(|at| read(&mut credits, (0, at % texts), misses)).sum();
+                assert!(
+                    requests <= READS * 9 / 8 + 128,
+                    "{texts} texts, {misses} misses: {requests}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn a_text_that_misses_pages_neither_stops_the_others_nor_stays_on_the_node() {
+        let (mut credits, cold, hot) = (Credits::default(), (0, 1), (0, 2));
+        for _ in 0..1000 {
+            read(&mut credits, cold, 100);
+            assert_eq!(read(&mut credits, hot, 0), 0);
+        }
+        assert!((0..1000).map(|_| read(&mut credits, cold, 0)).sum::<u32>() <= 32);
+    }
+}
