@@ -18,6 +18,7 @@ mod memory_limit;
 mod options;
 mod owner;
 pub(crate) mod reader;
+mod reader_vfs;
 mod regexp;
 pub(crate) mod reserve;
 mod sessions;

@@ -3,8 +3,6 @@
 //! A result equals the node's, byte for byte. Everything that could differ fails here, and no failure says why, because the node
 //! repeats the statement.
 
-mod vfs;
-
 use std::collections::HashMap;
 use std::ffi::{c_char, c_int, c_void};
 use std::ptr::{self, NonNull};
@@ -13,14 +11,14 @@ use std::slice;
 use libsqlite3_sys as ffi;
 
 use super::boundary::{caught, or_default};
-use super::{sessions, sqlite, sqlite_heap, statements, sys};
+pub(crate) use super::reader_vfs::Pages;
+use super::{reader_vfs as vfs, sessions, sqlite, sqlite_heap, statements, sys};
 use crate::memory::{self, StatementMemory};
 use crate::monitoring::Masked;
 use crate::statements::admission::{Candidate, LONGEST_PATTERN};
 use crate::statements::authorizer::Verdict;
 use crate::statements::hash;
 use crate::statements::restriction::Restriction;
-pub(crate) use vfs::Pages;
 
 /// The size of SQLite's own page cache in each reader, in KiB.
 pub(crate) const CACHE_KIB: usize = 256;
@@ -52,16 +50,6 @@ pub(crate) fn build_id() -> u64 {
     // SAFETY: it returns a constant.
     let sqlite = unsafe { ffi::sqlite3_libversion_number() }.unsigned_abs() << 1 | u32::from(cfg!(target_env = "musl"));
     u64::from(hash::exact(env!("CARGO_PKG_VERSION").as_bytes())) << 32 | u64::from(sqlite)
-}
-
-/// # Safety
-/// It is called once, after SQLite was initialized and before any thread uses it.
-pub(super) unsafe fn install() {
-    // SAFETY: the caller's promise.
-    unsafe {
-        sys::glue_worker_install();
-        vfs::install();
-    }
 }
 
 impl Reader {
@@ -192,7 +180,8 @@ impl Drop for Reader {
 
 /// Runs `work` while SQLite reads `pages`. SQLite may continue after a failed read or allocation, so either voids the result.
 fn run<T>(pages: &mut dyn Pages, mut work: impl FnMut() -> Option<T>) -> Option<T> {
-    sqlite::make_ready().ok()?;
+    // A node's extension may use a session within a statement, whose memory limit must stay.
+    sqlite::make_ready().ok().filter(|()| !sqlite_heap::is_limited())?;
     let mut result = None;
     sqlite_heap::begin_statement(StatementMemory::new(0, 0, 0));
     let has_read_all = vfs::with(pages, || beside_host(&mut || result = work()));

@@ -71,7 +71,8 @@ pub(super) fn make_ready() -> Result<()> {
         ffi::sqlite3_initialize();
         temporary_files::install();
         literal_paths::install();
-        super::reader::install();
+        super::reader_vfs::install();
+        super::sys::glue_worker_install();
     });
     Ok(())
 }

@@ -8,7 +8,7 @@ use std::{ptr, slice};
 
 use libsqlite3_sys as ffi;
 
-use crate::engine::boundary::{caught, or_default};
+use super::boundary::{caught, or_default};
 
 pub(super) const NAME: &CStr = c"dqlitepy-reader";
 
