@@ -1,15 +1,19 @@
 """Followers answer linearizable reads under leases. The simulator checks the rules; these tests check the real connections."""
 
+import os
 import subprocess
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 
+import libdqlitepy
 import pytest
 from support import wait_until, wire
 from support.harness import SLOW_TIMERS
+from support.metrics import metric_value
+from support.network import call_in
 from support.releases import EARLIER, needs_earlier
 
 from .own_copy import LINEARIZABLE, connect, fresh_index, question, with_table
@@ -53,8 +57,8 @@ def test_followers_read_without_messages_and_miss_no_write(distant, size, voters
 
 
 @contextmanager
-def reads_beside_writer(leader, follower):
-    """Yields a function that reads on the follower, and checks that it misses no write and never goes back."""
+def reads_beside_writer(leader, query):
+    """Yields a function that reads with `query`, and checks that it misses no write and never goes back."""
     ends, newest = threading.Event(), [0]
 
     def write():
@@ -67,7 +71,7 @@ def reads_beside_writer(leader, follower):
 
     def read():
         least = max(newest)
-        newest.append(value := follower.query("SELECT a FROM t")[0]["a"])
+        newest.append(value := query("SELECT a FROM t")[0]["a"])
         assert value >= least
         return value
 
@@ -90,13 +94,48 @@ def test_a_near_leader_answers_reads_while_commits_are_pending(distant):
             read()
         return near.metric("detoured_reads_total") - before
 
-    with reads_beside_writer(leader, near) as read:
-        wait_until(lambda: detours(20) >= 15, 60, "most reads go to the leader")
+    with reads_beside_writer(leader, near.query) as read:
+        wait_until(lambda: detours(20) >= 15, 20, "most reads go to the leader")
         near.worker.ok("read_mode", mode=LINEARIZABLE | LOCAL_ONLY)
         assert detours(5) == 0
         near.worker.ok("read_mode", mode=LINEARIZABLE)
-        wait_until(lambda: detours(20) >= 15, 60, "most reads go to the leader again")
-    wait_until(lambda: detours(20) == 0, 60, "the copy answers again")
+        wait_until(lambda: detours(20) >= 15, 20, "most reads go to the leader again")
+    wait_until(lambda: detours(20) == 0, 20, "the copy answers again")
+
+
+def test_a_session_that_only_reads_connects_for_detours_and_needs_no_connection(distant):
+    leader, *_, near = with_table(four := distant(4, options={**SLOW_TIMERS, "voters": 3}))
+    four.net.shape(2, 3, rtt=80)
+
+    def on_the_host():
+        db = libdqlitepy.open("test.db", cluster=four.list, local_node=near.address, require_tls="no", timeout=60)
+
+        def query(sql):
+            return [{"a": a} for (a,) in db.execute(sql)]
+
+        def count(kind):
+            return metric_value(libdqlitepy.metrics(), f"{kind}_reads_total")
+
+        def detours(reads):
+            before = count("detoured")
+            for _ in range(reads):
+                read()
+            return count("detoured") - before
+
+        def on_leader():
+            return [it.id for it in client.sessions().sessions if (it.member, it.pid) == (leader.address, os.getpid())]
+
+        with closing(db), libdqlitepy.Client(four.addresses) as client, reads_beside_writer(leader, query) as read:
+            wait_until(lambda: detours(20) >= 15, 20, "most reads go to the leader")
+            (session,) = on_leader()
+            client.end_session(session)
+            wait_until(lambda: not on_leader(), 20, "the session has ended")
+            redirected = count("redirected")
+            wait_until(lambda: detours(1), 20, "a detour finds its connection closed")
+            # On a busy machine the copy may refuse a read, which then needs a connection.
+            assert (detours(5) == 0 and not on_leader()) or count("redirected") > redirected
+
+    call_in(four.net.name(near.number), on_the_host)
 
 
 def test_a_distant_leader_answers_no_reads_while_commits_are_pending(distant):
@@ -107,8 +146,8 @@ def test_a_distant_leader_answers_no_reads_while_commits_are_pending(distant):
     # A proof that takes two such round trips is refused, so not even a busy machine makes a detour worthwhile.
     three.net.shape(rtt=200)
     far.open_db().worker.ok("read_mode", mode=LINEARIZABLE)
-    with reads_beside_writer(leader, far) as read:
-        wait_until(lambda: read() >= 15, 60, "fifteen commits")
+    with reads_beside_writer(leader, far.query) as read:
+        wait_until(lambda: read() >= 15, 20, "fifteen commits")
     assert far.metric("detoured_reads_total") == 0 < far.metric("linearizable_reads_total")
 
 

@@ -19,6 +19,10 @@ const REMEMBERED_WAITS: u32 = 256;
 /// A statement that runs for longer gains little, and would load the leader.
 const SHORT: Duration = Duration::from_millis(5);
 const MOST_TEXTS: usize = 1024;
+/// A session connects to the leader after so many reads have missed a detour. Each failure doubles the number.
+const LEAST_MISSED: u64 = 16;
+/// A leader that takes longer to accept a connection is too far away, or too busy.
+pub const CONNECT_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// One session's measurements of its copy and of the leader.
 #[derive(Default)]
@@ -31,6 +35,8 @@ pub struct Detour {
     /// The durations of the last detours, and the number of waits since they were dropped.
     answers: [Duration; 7],
     waits: u32,
+    /// The number of reads that have missed a detour, because the session had no connection to the leader.
+    missed: u64,
     /// The hashes of the statements that have waited, and then ended quickly.
     short: BTreeSet<u64>,
 }
@@ -44,14 +50,14 @@ fn hash(text: &str) -> u64 {
 impl Detour {
     /// Records a proof that has taken `wait` and ended at `now`. Returns true if it was slow.
     ///
-    /// `round_trip` returns the network's delay to the leader, or None without a connection. A distant leader thus needs no trial.
-    pub fn note_proof(&mut self, wait: Duration, now: Instant, round_trip: impl FnOnce() -> Option<Duration>) -> bool {
+    /// `round_trip` returns the network's delay to the leader, or zero without a connection. A distant leader thus needs no trial.
+    pub fn note_proof(&mut self, wait: Duration, now: Instant, round_trip: impl FnOnce() -> Duration) -> bool {
         let has_waited = wait > MARGIN * FASTEST_ANSWER;
         self.waits += u32::from(has_waited);
         if self.waits == REMEMBERED_WAITS {
             (self.answers, self.waits) = Default::default();
         }
-        let is_slow = has_waited && round_trip().is_some_and(|time| wait > MARGIN * time.max(self.usual_answer()));
+        let is_slow = has_waited && wait > MARGIN * round_trip().max(self.usual_answer());
         self.slow = self.slow << 1 | u8::from(is_slow);
         if self.slow.count_ones() < LEAST_SLOW {
             self.slow_since = None;
@@ -88,6 +94,17 @@ impl Detour {
         self.until.is_some() && self.short.contains(&hash(text))
     }
 
+    /// Records that a detour lacks a connection. Returns true if the session should try to connect.
+    pub fn note_missed(&mut self) -> bool {
+        self.missed += 1;
+        self.missed >= LEAST_MISSED && self.missed.is_power_of_two()
+    }
+
+    /// Starts again, because the earlier proofs were judged without this connection's round trip.
+    pub fn note_connection(&mut self) {
+        *self = Self::default();
+    }
+
     fn usual_answer(&self) -> Duration {
         let mut sorted = self.answers;
         sorted.sort_unstable();
@@ -103,7 +120,7 @@ mod tests {
     struct Reader {
         detour: Detour,
         now: Instant,
-        round_trip: Option<u64>,
+        round_trip: u64,
         answer: u64,
         run: Option<u64>,
     }
@@ -113,7 +130,7 @@ mod tests {
             Self {
                 detour: Detour::default(),
                 now: Instant::now(),
-                round_trip: Some(round_trip),
+                round_trip,
                 answer,
                 run: Some(10),
             }
@@ -129,7 +146,7 @@ mod tests {
                     self.detour.note_answer(micros(self.answer));
                 } else if self
                     .detour
-                    .note_proof(micros(wait), self.now, || self.round_trip.map(micros))
+                    .note_proof(micros(wait), self.now, || micros(self.round_trip))
                 {
                     self.detour.note_run("SELECT 1", self.run.map(micros));
                 }
@@ -149,11 +166,18 @@ mod tests {
     }
 
     #[test]
-    fn a_distant_or_unconnected_leader_gets_no_trial() {
+    fn a_distant_leader_gets_no_trial() {
         let mut reader = Reader::new(20_000, 20_200);
         assert_eq!(reader.detours(10_000, 22_000), 0);
-        reader.round_trip = None;
-        assert_eq!(reader.detours(10_000, 500_000), 0);
+    }
+
+    #[test]
+    fn attempts_to_connect_become_rare() {
+        let mut detour = Detour::default();
+        assert_eq!(
+            Vec::from_iter((1..200).filter(|_| detour.note_missed())),
+            [16, 32, 64, 128]
+        );
     }
 
     #[test]

@@ -48,7 +48,8 @@ impl Session {
         }
         let (began, was_inside, was_in_transaction) = (Instant::now(), self.is_inside(), self.in_transaction());
         if !call.continues() {
-            (self.place, self.select_wrote) = (local_reads::place_for(self, statement, call), false);
+            self.place = local_reads::place_for(self, statement, call, deadline);
+            self.select_wrote = false;
         }
         if self.replay.is_on() {
             recording::before(self, call);
@@ -153,6 +154,7 @@ impl Session {
                     self.metrics().add(Count::Retries, 1);
                     self.wake().pause(pause)?;
                 }
+                Step::Reconnect if local_reads::ends_detour(self) => {}
                 Step::Reconnect => {
                     self.leader.close();
                     lost_leaders.note(failed.is_silence(), &self.leader);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use dqlitepy_session_rules::detour::Detour;
+use dqlitepy_session_rules::detour::{CONNECT_TIMEOUT, Detour};
 
 use super::call::Call;
 use super::connection::{Connection, Role};
@@ -168,7 +168,7 @@ impl LocalCopy {
 
 /// Returns the place at which a call is tried first.
 #[inline]
-pub(super) fn place_for(session: &mut Session, statement: &Statement<'_>, call: &Call<'_>) -> Place {
+pub(super) fn place_for(session: &mut Session, statement: &Statement<'_>, call: &Call<'_>, deadline: Instant) -> Place {
     session.copy.timed = None;
     let is_local = match session.copy.connection.in_transaction() {
         true => !call.only_compiles() || (statement.kind == Sql::Read && matches!(call, Call::Prepare(_))),
@@ -178,7 +178,7 @@ pub(super) fn place_for(session: &mut Session, statement: &Statement<'_>, call: 
                 && !session.in_transaction()
                 && may_use_copy(session)
                 && !leads(session)
-                && !takes_detour(session, statement, call)
+                && !takes_detour(session, statement, call, deadline)
         }
     };
     if is_local { Place::Copy } else { Place::Leader }
@@ -186,18 +186,38 @@ pub(super) fn place_for(session: &mut Session, statement: &Statement<'_>, call: 
 
 /// Returns true if the leader should answer a read, which would otherwise wait for the commits that are pending on the copy.
 #[inline]
-fn takes_detour(session: &mut Session, statement: &Statement<'_>, call: &Call<'_>) -> bool {
-    let is_taken = session.copy.detour.is_faster(statement.text, Instant::now)
+fn takes_detour(session: &mut Session, statement: &Statement<'_>, call: &Call<'_>, deadline: Instant) -> bool {
+    let is_wanted = session.copy.detour.is_faster(statement.text, Instant::now)
         && statement.spare
         && matches!(call, Call::Query(..))
         && session.reads.get() == (ReadMode::Linearizable, false)
-        && session.leader.is_open()
         && !session.copy.connection.is_current(None);
-    if is_taken {
+    if !is_wanted {
+        return false;
+    }
+    if session.leader.is_open() {
         session.copy.timed = Some(Timed::Detour);
         session.metrics().add(Count::DetouredReads, 1);
+        return true;
     }
-    is_taken
+    // A session that only reads has never connected. The copy answers this read whether that succeeds or not.
+    let now = Instant::now();
+    let deadline = now + CONNECT_TIMEOUT.min(deadline.saturating_duration_since(now) / 4);
+    if session.copy.detour.note_missed() && session.connect(None, deadline).is_ok() {
+        session.copy.detour.note_connection();
+    }
+    false
+}
+
+/// Moves a detour back to the copy after its connection has ended, because the leader may accept no new one. Returns false for
+/// other calls.
+pub(super) fn ends_detour(session: &mut Session) -> bool {
+    let is_detour = session.copy.timed.take_if(|it| matches!(it, Timed::Detour)).is_some();
+    if is_detour {
+        session.leader.close();
+        session.place = Place::Copy;
+    }
+    is_detour
 }
 
 /// Records the duration of a call that `began` then, for the choice of later detours.
@@ -218,7 +238,7 @@ pub(super) fn note_time(session: &mut Session, statement: &Statement<'_>, began:
 /// Records that the node has confirmed its copy, in answer to a request that `began` then.
 fn note_proof(session: &mut Session, began: Instant) {
     let (now, leader) = (Instant::now(), &mut session.leader);
-    let round_trip = || leader.conn().ok().map(|conn| conn.round_trip());
+    let round_trip = || leader.conn().map_or(Duration::ZERO, |conn| conn.round_trip());
     if session.copy.detour.note_proof(now - began, now, round_trip) {
         session.copy.timed = Some(Timed::SlowProof(now - began));
     }
