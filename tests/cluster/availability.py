@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from math import inf
 
-from support.checkers import DONE, Operation
+from support.checkers import DONE, LOST_DIRECTORY, Operation
 
 NOLEADER, SHUTDOWN, STOPPED = 5, 6, 7
 TIMEOUT, UNKNOWN, RETRY, TRANSACTION_LOST, INTERRUPTED, STALE = 100, 101, 102, 103, 104, 107
@@ -79,7 +79,7 @@ class Event:
     @property
     def healed(self) -> float:
         """TCP doubles its pauses, so a connection may stay silent for as long again as its link was down."""
-        backoff = 0 if self.kind in ("kill", "pause", "reset", *PLANNED) else min(self.ended - self.began, 10)
+        backoff = 0 if self.kind in ("kill", "empty", "pause", "reset", *PLANNED) else min(self.ended - self.began, 10)
         return self.ended + backoff + FAILOVER
 
     @property
@@ -98,9 +98,16 @@ class History:
 
     def excuse(self, failed: Operation) -> str | None:
         """Returns the reason for the failure, or None if the call should have succeeded."""
+        if LOST_DIRECTORY in (failed.error or "") and self.has_emptied_host(failed):
+            return "its node's directory was deleted"
         if code_of(failed) not in POSSIBLE:
             return None
         return self.excuse_by_events(failed) or ("a busy machine" if self.is_busy and self.load_can_cause(failed) else None)
+
+    def has_emptied_host(self, failed: Operation) -> bool:
+        return any(
+            it.kind == "empty" and host_of(failed) in it.hosts and it.began <= failed.ended <= it.ended for it in self.events
+        )
 
     def load_can_cause(self, failed: Operation) -> bool:
         """A stalled process misses a deadline, sees an interrupt late, or is replaced as the leader."""

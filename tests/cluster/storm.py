@@ -18,7 +18,8 @@ The kinds "replay" and "sales" share a database, and store the values that they 
 without it. Half of the other sessions have replay too.
 There are three databases with a bank and registers. Each process reads all of them, in every read mode.
 With an even number of nodes all of them vote. Otherwise three do, the next three are stand-bys, and the seventh is a spare.
-With `--shared` two processes with writers share each host's node, and the fault "recycle" replaces the one that runs it.
+With `--shared` two processes with writers share each host's node, and the one that does not run it answers reads by itself. The fault
+"recycle" replaces the one that runs it, "kill runner" and "pause runner" hit only that one, and "empty" deletes the node's directory too.
 `--snapshots 64` takes one every 64 entries and keeps as many, so that members that return get one. With `--earlier` the last node runs
 that libdqlitepy.so, and with `--go-dqlite` it is a dqlite-demo.
 `--rtt 20` delays the links by about that round trip, each by another amount, so that some followers get entries late.
@@ -58,6 +59,7 @@ from support.seeds import fresh_seed  # noqa: E402
 from support.settling import VOTER  # noqa: E402
 from support.sharing import runner  # noqa: E402
 from support.slow_links import SlowLinks, why_no_slow_links  # noqa: E402
+from support.worker import BOUNDED, LINEARIZABLE, LOCAL_ONLY  # noqa: E402
 
 ACCOUNTS, BALANCE = 8, 100
 COPIES = 8000  # of its key in a large row's value
@@ -79,7 +81,12 @@ IN_EACH_DATABASE = ("local", "copy", "bounded")
 # These writers use another database on each node.
 IN_ONE_DATABASE = ("bank", "register")
 OF_NEIGHBOURS = ("sqlite_register", "sqlite_copy", "sqlite_bounded")
-OF_SIBLINGS = ("rows", "bank", "counter", "local", "replay", "sales")
+OF_SIBLINGS = ("rows", "bank", "register", "counter", "local", "copy", "bounded", "replay", "sales")
+# Beside a shared node, these writers take one of these read modes: that of `open`, or one that accepts any data with their own writes.
+SHARED_READS = {"bank": [(LINEARIZABLE, 0)], "register": [(LINEARIZABLE, 0)], "counter": [(BOUNDED, 600_000)],
+                "copy": [(LINEARIZABLE, 0), (LINEARIZABLE | LOCAL_ONLY, 0)]}
+IN_WORKER = "worker_reads"
+COUNTERS = ("replays", "replay_mismatches", "detoured_reads", IN_WORKER)
 IN_ALL_DATABASES = ("nested", "attached")
 # These writers hold the write lock for much of the time, so they have their own database.
 SALES, SALES_DATABASE = ("replay", "sales"), "sales.db"
@@ -120,14 +127,21 @@ FAULTS = {
     "distant writer": (0.2, (44.0, 46.0)),
     "recycle": (2, (0.0, 1.0)),
     "recycle leader": (3, (0.0, 1.0)),
+    "kill runner": (2, (0.0, 2.0)),
+    "kill runner of leader": (1, (0.0, 2.0)),
+    "pause runner": (2, (1.0, 4.0)),
+    "pause runner of leader": (2, (1.0, 4.0)),
+    "empty": (1, (0.5, 2.0)),
 }
+OF_SHARED_NODES = [name for name in FAULTS if "runner" in name or name.startswith(("recycle", "empty"))]
 # The faults that need no second member.
-OF_ONE_MEMBER = ("kill", "pause", "stop", "stop and start", "unplug", "reset", "interrupt", "recycle")
+OF_ONE_MEMBER = ("kill", "pause", "stop", "stop and start", "unplug", "reset", "interrupt", "recycle", "kill runner", "pause runner")
 
 
 # What no storm of a minute does without, however its dice fall.
 NAMED = ("kill leader", "pause leader", "stop leader", "unplug leader", "partition", "split leader", "cut leader", "reset",
-         "reject leader", "transfer leader", "interrupt", "isolate leader", "recycle leader")
+         "reject leader", "transfer leader", "interrupt", "isolate leader", "recycle leader", "kill runner", "pause runner",
+         "pause runner of leader", "empty")
 
 # Each of these operations has to succeed at least once, and which kind of writer does it. The report says how many did.
 OPERATIONS = {"insert": "rows", "transaction": "rows", "transfer": "bank", "total": "bank", "read": "register", "write": "register",
@@ -146,7 +160,8 @@ def plan(seed, seconds, wanted, calm=0.0, nodes=3, shared=False):
     """The faults of a run: the same for the same seed. Each of those named comes once before any comes again by chance."""
     rng = random.Random(seed)
     names = [name for name in FAULTS if name in wanted or name.split()[0] in wanted] if wanted else list(FAULTS)
-    names = [name for name in names if (nodes > 1 or name in OF_ONE_MEMBER) and (shared or "recycle" not in name)]
+    names = [name for name in names if (nodes > 1 or name in OF_ONE_MEMBER) and (shared or name not in OF_SHARED_NODES)]
+    names = [name for name in names if nodes > 2 or name != "empty"]  # the others must be a majority
     if not names:
         raise ValueError(f"this cluster can have none of the faults {wanted}")
     first = [name for name in (NAMED if nodes > 1 else OF_ONE_MEMBER) if name in names]
@@ -180,7 +195,7 @@ class Outcome:
     wrong: list = field(default_factory=list)
     unknown: Counter = field(default_factory=Counter)  # increments, by cause
     excused: Counter = field(default_factory=Counter)  # failures, by reason
-    replays: Counter = field(default_factory=Counter)
+    counters: Counter = field(default_factory=Counter)  # of all processes
     longest: float = 0.0
     seconds: float = 0.0  # that the writers wrote
 
@@ -199,6 +214,7 @@ class Members:
     go_dqlite: bool = False
     rtt: float = 0
     shared: bool = False
+    library: Path = harness.LIBRARY
 
 
 def is_ours(node):
@@ -212,7 +228,7 @@ class Storm:
         self.wrong = []
         self.copies = COPIES
         self.database_of = {}  # by writer
-        self.replays = {}  # the last counters of each process
+        self.counters = {}  # the last counters of each process
         self.dice = random.Random(seed)
         self.cluster, self.seed, self.load, self.say = cluster, seed, load, say
         self.net = cluster.net
@@ -274,6 +290,14 @@ class Storm:
     def with_siblings(self, nodes):
         return [one for one in self.siblings if self.cluster_number(one.number) in nodes] + nodes
 
+    def runner_of(self, node):
+        """Returns the one of the host's processes that runs its node."""
+        processes = {one.worker.process.pid: one for one in self.with_siblings([node])}
+        return wait_until(lambda: processes.get(runner(node.dir)), BACK, "a process runs the node")
+
+    def processes_hit(self, fault, victims):
+        return [self.runner_of(victims[0])] if "runner" in fault.name else self.with_siblings(victims)
+
     def kinds_of(self, node):
         if node in self.neighbours:
             return OF_NEIGHBOURS if node.number else ("remote",)
@@ -298,6 +322,8 @@ class Storm:
                 # The kind "shrink" has a database of its own.
                 place = {} if db == DATABASES[0] else {"db": db}
                 settings["replay"] = kind == "replay" or (not kind.startswith(("sales", SQLITE)) and self.dice.random() < 0.5)
+                if self.members.shared and kind in SHARED_READS:
+                    settings["reads"] = self.dice.choice(SHARED_READS[kind])
                 self.database_of[self.cluster.write(node, kind, **place, **settings)] = db
 
     def databases_of(self, node, kind):
@@ -314,7 +340,7 @@ class Storm:
             if time.monotonic() > end:
                 return
             time.sleep(fault.after)
-            self.count_replays()
+            self.read_counters()
             rng = random.Random(fault.dice)
             victims = self.choose(fault.name, rng)
             what = f"{fault.name} {[node.number for node in victims]} {fault.lasts:.2f} s"
@@ -332,10 +358,10 @@ class Storm:
         members, leader = self.cluster.members(seconds=BACK).values(), self.cluster.leader(BACK)
         return {"voters": {node.number for node in self.cluster.nodes if (node.address, VOTER) in members}, "leader": leader.number}
 
-    def count_replays(self):
+    def read_counters(self):
         """A killed process takes its counters with it."""
         for node in self.processes():
-            self.replays[node.worker] = Counter(node.worker.ok("replays"))
+            self.counters[node.worker] = Counter(node.worker.ok("counters", names=COUNTERS))
 
     def hurry(self, kinds, processes):
         """Lets these writers make their next call now."""
@@ -365,6 +391,8 @@ class Storm:
             return list(filter(is_ours, nodes))
         if name in ("kill minority", "partition"):
             return rng.sample(nodes, rng.randint(1, len(nodes) // 2))
+        if name == "empty":
+            self.cluster.settle(seconds=BACK)
         if name in ("break link", "lone writer", "distant writer"):
             leader = self.cluster.settle(roles=False, seconds=BACK)
             return rng.sample([node for node in nodes if node is not leader], min(2, len(nodes) - 1))
@@ -374,7 +402,7 @@ class Storm:
     # Each fault from its begin to its end.
 
     def do_kill(self, fault, victims, rng):
-        victims = self.with_siblings(victims)
+        victims = self.processes_hit(fault, victims)
         for node in victims:
             node.worker.process.kill()
         for node in victims:
@@ -392,8 +420,25 @@ class Storm:
         for node in filter(is_ours, nodes):
             self.start_writers(node)
 
+    def do_empty(self, fault, victims, rng):
+        """A frozen worker misses that its node is replaced by one without data. It may fail afterwards, but must read nothing old."""
+        first = self.runner_of(victims[0])
+        (survivor,) = [one for one in self.with_siblings(victims) if one is not first]
+        began = time.monotonic()
+        survivor.worker.pause()
+        first.kill()
+        first.wipe()
+        self.restart([first])
+        survivor.worker.resume()
+        self.paused.append((survivor, began, time.monotonic()))
+        self.hurry(OF_SIBLINGS, [survivor])
+        time.sleep(fault.lasts)
+        survivor.kill()
+        self.restart([survivor])
+        self.cluster.settle(seconds=BACK)
+
     def do_pause(self, fault, victims, rng):
-        began, victims = time.monotonic(), self.with_siblings(victims)
+        began, victims = time.monotonic(), self.processes_hit(fault, victims)
         for node in victims:
             node.worker.pause()
         self.meet_fault(rng)
@@ -437,8 +482,7 @@ class Storm:
         self.restart(workers)
 
     def do_recycle(self, fault, victims, rng):
-        pid = wait_until(lambda: runner(victims[0].dir), BACK, "a process runs the node")
-        self.replace_workers([one for one in self.with_siblings(victims) if one.worker.process.pid == pid], fault.lasts, rng)
+        self.replace_workers([self.runner_of(victims[0])], fault.lasts, rng)
 
     def do_stop(self, fault, victims, rng):
         if self.members.shared:
@@ -604,11 +648,13 @@ class Storm:
         for stop in stops:
             stop.ok(BACK)
         self.ended = time.monotonic()
-        self.count_replays()
+        self.read_counters()
 
     def check(self, busy):
         outcome = Outcome(faults=self.faults, wrong=self.wrong, seconds=self.ended - self.epoch)
-        outcome.replays = sum(self.replays.values(), Counter())
+        outcome.counters = sum(self.counters.values(), Counter())
+        if self.members.shared and not outcome.counters[IN_WORKER]:
+            outcome.wrong.append("too little: no worker has answered a read in its own process")
         records = {kind: self.cluster.all_records(kind) for kind in LOAD}
         outcome.wrong += check_extension(records, self.load)
         for kind in [kind for kind in records if kind.startswith(SQLITE)]:
@@ -683,7 +729,7 @@ class Storm:
         """Only a leader or a writer of another release leaves an outcome unknown without saying why."""
         is_mixed = any(not is_ours(node) or node.library != harness.LIBRARY for node in self.cluster.nodes)
         for operation in increments:
-            if operation.outcome == checkers.MAYBE:
+            if operation.outcome == checkers.MAYBE and operation.op == "increment":
                 cause = checkers.why_unknown(operation, CALL)
                 outcome.unknown[cause] += 1
                 if cause == checkers.UNEXPLAINED and not is_mixed:
@@ -769,7 +815,7 @@ def too_little(outcome, load):
 
 
 def storm(seed, seconds, nodes, work, load=LOAD, faults=None, say=print, members=Members(), pace=1.0, busy=False, calm=0.0):
-    """One run; the outcome."""
+    """One run; the outcome. `faults` has the names to choose from, or is a whole plan."""
     if members.go_dqlite:  # the extension needs a leader of ours
         load = {kind: writers for kind, writers in load.items() if not kind.startswith(SQLITE)}
     network = SlowLinks if members.rtt else Namespaces
@@ -777,6 +823,8 @@ def storm(seed, seconds, nodes, work, load=LOAD, faults=None, say=print, members
         run = Storm(cluster, seed, load, say, DATABASES, pace, members)
         if pace < 1:  # the database must not grow until one VACUUM outlasts the other writers' deadlines
             run.copies = int(COPIES * min(1, 60 / seconds))
+        for node in cluster.nodes:
+            node.library = members.library
         if members.earlier:
             cluster.nodes[-1].library = members.earlier
         if members.snapshots:
@@ -789,7 +837,8 @@ def storm(seed, seconds, nodes, work, load=LOAD, faults=None, say=print, members
             run.delay(node)
             if run.has_extension:
                 run.start_neighbour(node)
-        run.blow(plan(seed, seconds, faults, calm, nodes, members.shared), seconds, busy)
+        is_planned = faults and isinstance(faults[0], Fault)
+        run.blow(faults if is_planned else plan(seed, seconds, faults, calm, nodes, members.shared), seconds, busy)
         run.calm()
         return run.check(busy)
 
@@ -806,7 +855,8 @@ def report(outcome, say=print):
         f"longest time without one: {outcome.longest:.2f} s"
     )
     say(f"increments: {counts['increment done']} acknowledged, {outcome.unknown.total()} unknown: {dict(outcome.unknown)}")
-    say(f"replays: {outcome.replays['replays']} succeeded, {outcome.replays['replay_mismatches']} had another result")
+    say(f"replays: {outcome.counters['replays']} succeeded, {outcome.counters['replay_mismatches']} had another result")
+    say(f"reads: {outcome.counters[IN_WORKER]} in a worker's own process, {outcome.counters['detoured_reads']} at the leader to avoid pending commits")
     say(f"failures with a reason: {dict(outcome.excused)}")
     for fault in outcome.wrong[:20]:
         say(f"WRONG: {fault[:1500]}")

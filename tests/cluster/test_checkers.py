@@ -278,12 +278,13 @@ def test_a_plan_depends_on_its_seed_alone():
     assert storm.plan(5, 300, None) == storm.plan(5, 300, None)
     assert storm.plan(5, 300, None) != storm.plan(6, 300, None)
     assert {fault.name for fault in storm.plan(1, 3000, None, shared=True)} == set(storm.FAULTS)
-    assert {fault.name for fault in storm.plan(1, 300, ["kill"])} == {name for name in storm.FAULTS if name.startswith("kill")}
+    kills = {name for name in storm.FAULTS if name.startswith("kill")}
+    assert {fault.name for fault in storm.plan(1, 300, ["kill"], shared=True)} == kills
 
 
 def test_the_storm_of_make_test_has_what_it_is_for():
     """Seed and seconds as in scripts/test."""
-    assert {fault.name for fault in storm.plan(4, 60, None)} >= set(storm.NAMED) - {"recycle leader"}
+    assert {fault.name for fault in storm.plan(4, 60, None)} >= set(storm.NAMED) - set(storm.OF_SHARED_NODES)
 
 
 def test_a_storm_in_which_little_happened_is_no_proof():
@@ -321,12 +322,13 @@ def test_local_totals():
     fine = [total(1.5, 1), total(2.2, 2), total(2.6, 3), total(3.5, 4)]
     assert not checkers.check_local_totals(fine, transfers, 100)
     # Two handles, and data of some age.
-    fine = [total(3.5, 4), total(3.5, 2, age=1.0, handle=2)]
+    fine = [total(3.5, 4), total(3.55, 3, handle=3), total(3.7, 2, age=1.0, handle=2)]
     assert not checkers.check_local_totals(fine, transfers, 100)
     for reads, fault in [
         ([total(3.5, 2)], "too old"),
         ([total(3.5, 1, age=1.0)], "too old"),
         ([total(1.5, 3), total(1.6, 2)], "back in time"),
+        ([total(1.5, 3), total(1.7, 2, reader="other")], "back in time"),
         ([total(1.5, 1, sum=99)], "torn"),
     ]:
         wrong = checkers.check_local_totals(reads, transfers, 100)
@@ -342,5 +344,7 @@ def test_counters():
 
     certain = [increment(DONE), increment(NOT), increment(DONE, [{"n": 2}], "returning")]
     assert [faults(certain, value) for value in (1, 2, 3)] == [["lost"], [], ["doubled"]]
+    reads = [Operation("w", 0, "read", 0.0, outcome=DONE, value=[{"n": seen}], details={"counter": "c"}) for seen in (1, 2)]
+    assert [faults([*certain, read], 2) for read in reads] == [["stale read"], []]
     assert [faults([*certain, increment(MAYBE)], value) for value in (2, 3, 4)] == [[], [], ["doubled"]]
     assert faults([increment(DONE, [{"n": 2}], "returning")], 1) == ["wrong result"]

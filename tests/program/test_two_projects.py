@@ -22,14 +22,13 @@ import sys
 from pathlib import Path
 
 import pytest
-from support import PROGRAM, ROOT, exclusively, free_address, host_and_port, wait_until
+from support import PROGRAM, free_address, host_and_port, wait_until
+from support.planted import planted_library
 from support.program import run
 from support.seeds import chosen_seed
 
 SEED, ROUNDS = map(int, os.environ.get("DQLITEPY_TEST_PROJECTS", f"{chosen_seed(1)} 1").split())
 WAYS = ["open", "extension", "marker", "Node", "serve", "run"]
-# The fixture `isolated` changes HOME, where cargo has its files.
-BUILD_ENVIRONMENT = dict(os.environ)
 MIXED = "has rows of the other project"
 CREATE, PROJECTS = "CREATE TABLE IF NOT EXISTS t(project, name)", "SELECT DISTINCT project FROM t"
 
@@ -343,11 +342,7 @@ def test_projects_stay_apart():
 @pytest.mark.usefixtures("isolated")
 def test_the_model_finds_a_member_that_takes_pages_from_another_cluster(monkeypatch):
     """Only the library has the bug, so the members use its ways in."""
-    target = ROOT / "build/planted"
-    command = [ROOT / "scripts/cargo", "build", "--release", "--locked", "--lib", "--features", "dqlitepy-core/planted"]
-    with exclusively("planted"):
-        subprocess.run([*command, "--target-dir", target], cwd=ROOT, env=BUILD_ENVIRONMENT, check=True)
-    monkeypatch.setenv("DQLITEPY_LIBRARY", str(target / "release/libdqlitepy.so"))
+    monkeypatch.setenv("DQLITEPY_LIBRARY", str(planted_library()))
     monkeypatch.setenv("DQLITEPY_TEST_WITHOUT_RULE", "member_of_this_cluster")
     with pytest.raises(AssertionError, match=MIXED):
         play(1, 3, WAYS[:4] + WAYS[:2])

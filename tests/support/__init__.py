@@ -22,6 +22,7 @@
     metrics.py       metrics in Prometheus' format; memory.py reads a process's memory use
     log_formats.py   plain and packed logs
     releases.py      the library of the previous release
+    planted.py       the library in which a test can leave out a safety rule
     seeds.py         the seeds of random tests
     godqlite.py      go-dqlite's programs
     mptest.py        SQLite's test of several processes

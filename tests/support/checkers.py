@@ -9,6 +9,7 @@ import json
 from bisect import bisect_left
 from collections import Counter
 from dataclasses import dataclass, field
+from itertools import accumulate
 from math import inf
 
 DONE, NOT, MAYBE = "done", "not", "maybe"
@@ -128,10 +129,17 @@ def check_sales(operations, rows, sold):
 
 
 def check_counters(operations, values):
-    """Each increment happens exactly once. `values`: {counter: n}. Only the last increment of a counter may be unknown."""
+    """Each increment happens exactly once. `values`: {counter: n}. Only the last increment of a counter may be unknown.
+
+    A counter has one writer, whose reads must see all its increments.
+    """
     wrong, done, unknown = [], Counter(), Counter()
     for operation in operations:
         counter = operation.details["counter"]
+        if operation.op == "read":
+            if operation.outcome == DONE and operation.value != [{"n": done[counter]}]:
+                wrong.append(f"stale read: not its own {done[counter]} increments: {operation}")
+            continue
         unknown[counter] += operation.outcome == MAYBE
         if operation.outcome == DONE:
             done[counter] += 1
@@ -147,8 +155,10 @@ def check_counters(operations, values):
 
 
 UNEXPLAINED = "other"
+LOST_DIRECTORY = "was deleted, moved or replaced"
 # Words of a message, and which case of docs/reference/errors.md they show.
 CAUSES = {"interrupted": "interrupted", "stopped": "node stopped", "deadline": "deadline", "still has the receipts": "forgotten"}
+CAUSES[LOST_DIRECTORY] = "directory deleted"
 
 
 def why_unknown(operation, deadline):
@@ -162,9 +172,12 @@ def why_unknown(operation, deadline):
 def check_local_totals(operations, transfers, total):
     """Looks of local readers at the bank: {total, transfers} of one state, which is no older than the read's `age` in seconds.
 
-    `transfers`: the operations that the ledger has a row for. A handle's reads never go back in time.
+    `transfers`: the operations that the ledger has a row for. A handle's reads never go back in time, and a linearizable read
+    sees what each earlier one has seen.
     """
     wrong, last = [], {}
+    exact = sorted((one.ended, one.value[0]["transfers"]) for one in operations if one.outcome == DONE and not one.details["age"])
+    most_seen = [0, *accumulate((count for _, count in exact), max)]
     acknowledged = sorted(one.ended for one in transfers if one.op == "transfer" and one.outcome == DONE)
     for operation in operations:
         if operation.outcome != DONE:
@@ -176,8 +189,9 @@ def check_local_totals(operations, transfers, total):
         if seen["transfers"] < least:
             wrong.append(f"too old: {seen['transfers']} transfers, where {least} were acknowledged: {operation}")
         reader = operation.writer, operation.details["handle"]
-        if seen["transfers"] < last.get(reader, 0):
-            wrong.append(f"back in time: {seen['transfers']} transfers behind {last[reader]}: {operation}")
+        before = max(last.get(reader, 0), 0 if operation.details["age"] else most_seen[bisect_left(exact, (operation.began,))])
+        if seen["transfers"] < before:
+            wrong.append(f"back in time: {seen['transfers']} transfers behind {before}: {operation}")
         last[reader] = seen["transfers"]
     return wrong
 

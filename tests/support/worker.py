@@ -249,12 +249,13 @@ class Process:
         check(node_metrics(self.nodes[name], 0, byref(text)))
         return json.loads(take_text(text.value))
 
-    def replays(self):
-        """The process's counters of replays."""
+    def counters(self, names):
+        """The process's counters of these names. One that the library lacks is left out."""
         text = c_void_p()
         check(process_metrics(0, byref(text)))
         metrics = json.loads(take_text(text.value))
-        return {name: metrics[f"dqlitepy_{name}_total"]["samples"][0]["value"] for name in ("replays", "replay_mismatches")}
+        found = {name: metrics.get(f"dqlitepy_{name}_total") for name in names}
+        return {name: sum(sample["value"] for sample in metric["samples"]) for name, metric in found.items() if metric}
 
     def probe(self, name="node"):
         text = c_void_p()
@@ -383,6 +384,7 @@ class Writer(threading.Thread):
         self.pause = 1.0 / rate if rate else 0.0
         self.settings = settings
         self.replays = bool(settings.get("replay"))
+        self.reads = settings.get("reads", self.READS)
         self.random = random.Random(f"{settings.get('seed', 0)}/{name}")
         self.stopping = threading.Event()
         self.hurried = threading.Event()
@@ -438,8 +440,8 @@ class Writer(threading.Thread):
                     raise
             self.handle = handle
             self.handles += 1
-            if self.READS:
-                check(node_set_read_mode(handle, *self.READS))
+            if self.reads:
+                check(node_set_read_mode(handle, *self.reads))
             check(node_open_db(handle, self.db.encode()))
         except Failed as failed:
             self.record(e="attach", code=failed.code, error=failed.message, t=time.monotonic())
@@ -700,7 +702,7 @@ class Shrink(Writer):
 
 class Increments(Writer):
     """Increments a counter of its own: by a statement, with RETURNING, or in a transaction. After an unknown outcome it takes a new
-    counter, so that the value of each one is known exactly."""
+    counter, so that the value of each one is known exactly. With a read mode it reads the counter too."""
 
     counters = 0
 
@@ -718,6 +720,8 @@ class Increments(Writer):
         except Failed as failed:
             self.counters += failed.code == UNKNOWN
             raise
+        for _ in range(3 if self.reads else 0):
+            self.do("read", lambda: self.query(f"SELECT n FROM counters WHERE k = '{counter}'"), counter=counter, way="read")
 
 
 class LocalRegister(Register):
@@ -737,7 +741,7 @@ class LocalBank(Bank):
     READS = (LINEARIZABLE | LOCAL_ONLY, 0)
 
     def operate(self):
-        age = self.READS[1] / 1000
+        age = self.reads[1] / 1000
         self.do("local total", lambda: self.query(self.TOTAL), age=age, handle=self.handles)
 
 
