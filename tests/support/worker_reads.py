@@ -14,15 +14,11 @@ READS = 1000
 
 @contextmanager
 def serving_reads(folder: Path, address: str) -> Iterator[str]:
-    """Runs a shared node whose table t has the row (id 1, n 7), and yields its URI. Most of READS must not reach it."""
+    """Runs a shared node whose table t has the row (id 1, n 7), and yields its URI. Most READS must not reach the node."""
     uri = f"file:app.db?dir={folder}/node&address={address}"
     with closing(Interpreter()) as node:
         node(f"c = db.open({uri!r}, autocommit=True)")
-        node(
-            "c.executescript('CREATE TABLE t (id INTEGER PRIMARY KEY, n); INSERT INTO t VALUES (1, 7)')"
-        )
+        node("c.executescript('CREATE TABLE t (id INTEGER PRIMARY KEY, n); INSERT INTO t VALUES (1, 7)')")
         yield uri
-        requests = sum(
-            metric_values(node("db.metrics()"), "node_served_requests_total")
-        )
+        requests = sum(metric_values(node("db.metrics()"), "node_served_requests_total"))
         assert 0 < requests < READS / 2

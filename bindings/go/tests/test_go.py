@@ -29,14 +29,7 @@ def run(folder):
     environment = go.install(folder)
 
     def run(*command, cwd=folder / "src/dqlitepy", **variables):
-        result = subprocess.run(
-            command,
-            cwd=cwd,
-            env=environment | variables,
-            capture_output=True,
-            text=True,
-            check=False,
-        )
+        result = subprocess.run(command, cwd=cwd, env=environment | variables, capture_output=True, text=True, check=False)
         assert result.returncode == 0, result.stdout + result.stderr
         return result.stdout
 
@@ -62,25 +55,12 @@ def test_format_and_vet(run):
 def test_the_tests_in_go(run, folder):
     # With so small a limit, the library must bring its own stacks for Go's threads.
     run("go", "test", "-c", "-o", folder / "tests")
-    assert (
-        run(
-            "sh",
-            "-c",
-            'ulimit -s 2048 && exec "$@"',
-            "sh",
-            folder / "tests",
-            "-test.timeout=10m",
-        )
-        == "PASS\n"
-    )
+    assert run("sh", "-c", 'ulimit -s 2048 && exec "$@"', "sh", folder / "tests", "-test.timeout=10m") == "PASS\n"
 
 
 def test_the_sample_of_the_guide(run, folder, address, tmp_path):
     guide = (ROOT / "docs/using/go.md").read_text()
-    (sample,), (command,) = (
-        re.findall(r"```go\n(.*?)```", guide, re.DOTALL),
-        re.findall(r"^    (go mod .*)", guide, re.MULTILINE),
-    )
+    (sample,), (command,) = re.findall(r"```go\n(.*?)```", guide, re.DOTALL), re.findall(r"^    (go mod .*)", guide, re.MULTILINE)
     (tmp_path / "main.go").write_text(sample.replace("127.0.0.1:9001", address))
     in_module = functools.partial(run, cwd=tmp_path, GO111MODULE="on")
     in_module("go", "mod", "init", "app")
@@ -94,26 +74,13 @@ def test_the_sample_of_the_guide(run, folder, address, tmp_path):
 def test_a_worker_reads_in_its_own_process(run, program, address, tmp_path):
     with serving_reads(tmp_path, address) as uri:
         # The library lends its own stacks to Go's threads under this limit.
-        assert (
-            run(
-                "sh",
-                "-c",
-                'ulimit -s 2048 && exec "$@"',
-                "sh",
-                *program("reads"),
-                uri,
-                str(READS),
-            )
-            == f"{7 * READS}\n"
-        )
+        assert run("sh", "-c", 'ulimit -s 2048 && exec "$@"', "sh", *program("reads"), uri, str(READS)) == f"{7 * READS}\n"
 
 
 @pytest.mark.needs(go.SQLITE3)
 @pytest.mark.parametrize("steps", [1500, pytest.param(15_000, marks=pytest.mark.long)])
 def test_values_and_errors_are_those_of_go_sqlite3(run, program, tmp_path, steps):
-    errors = run(
-        *program("compare"), tmp_path, str(chosen_seed(steps)), str(steps)
-    ).split()
+    errors = run(*program("compare"), tmp_path, str(chosen_seed(steps)), str(steps)).split()
     assert {"1", "20", "787", "1299", "1555", "sql:"} <= set(errors)
 
 
@@ -134,14 +101,8 @@ def test_shutdown_hands_the_cluster_over(program, tmp_path):
             stack.enter_context(host.process)
             stack.callback(host.kill)
         assert [host.ask("migrate 1") for host in hosts.values()] == [["ok", "0"]] * 2
-        wait_until(
-            lambda: (
-                [member.role for member in client.cluster()] == [libdqlitepy.VOTER] * 2
-            )
-        )
+        wait_until(lambda: [member.role for member in client.cluster()] == [libdqlitepy.VOTER] * 2)
         leader = hosts.pop(client.leader()).process
         leader.terminate()
         assert leader.wait() == 0
-        assert [host.ask("transfer k 0 1 5") for host in hosts.values()] == [
-            ["ok", "1"]
-        ]
+        assert [host.ask("transfer k 0 1 5") for host in hosts.values()] == [["ok", "1"]]

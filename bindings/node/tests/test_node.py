@@ -18,19 +18,12 @@ from support.seeds import chosen_seed
 from support.worker_reads import READS, serving_reads
 
 # One worker builds the package once.
-pytestmark = [
-    pytest.mark.needs("node", "npm", "registries", nodejs.TOOLS),
-    pytest.mark.xdist_group("node"),
-]
-SAMPLES = re.findall(
-    r"```js\n(.*?)```", (ROOT / "docs/using/node.md").read_text(), re.DOTALL
-)
+pytestmark = [pytest.mark.needs("node", "npm", "registries", nodejs.TOOLS), pytest.mark.xdist_group("node")]
+SAMPLES = re.findall(r"```js\n(.*?)```", (ROOT / "docs/using/node.md").read_text(), re.DOTALL)
 
 
 def run(*command, cwd):
-    result = subprocess.run(
-        command, cwd=cwd, capture_output=True, text=True, timeout=600, check=False
-    )
+    result = subprocess.run(command, cwd=cwd, capture_output=True, text=True, timeout=600, check=False)
     assert (result.returncode, result.stderr) == (0, ""), result.stdout + result.stderr
     return result.stdout
 
@@ -47,35 +40,18 @@ def app(tmp_path_factory):
 
 
 def test_format_and_lints():
-    subprocess.run(
-        [nodejs.TOOLS / ".bin/biome", "check", "--error-on-warnings"],
-        cwd=nodejs.PACKAGE,
-        check=True,
-    )
+    subprocess.run([nodejs.TOOLS / ".bin/biome", "check", "--error-on-warnings"], cwd=nodejs.PACKAGE, check=True)
 
 
 def test_the_lock_file_names_no_registry():
-    packages = json.loads((nodejs.PACKAGE / "package-lock.json").read_text())[
-        "packages"
-    ]
-    assert [
-        name
-        for name, it in packages.items()
-        if name and ("resolved" in it or "integrity" not in it)
-    ] == []
+    packages = json.loads((nodejs.PACKAGE / "package-lock.json").read_text())["packages"]
+    assert [name for name, it in packages.items() if name and ("resolved" in it or "integrity" not in it)] == []
 
 
 @pytest.mark.parametrize("name", ["client", "orms"])
 def test_the_tests_in_typescript(app, tmp_path, name):
     assert re.search(
-        r"# pass [1-9]",
-        run(
-            "node",
-            "--expose-gc",
-            "--test-reporter=tap",
-            app / f"dist/{name}.test.js",
-            cwd=tmp_path,
-        ),
+        r"# pass [1-9]", run("node", "--expose-gc", "--test-reporter=tap", app / f"dist/{name}.test.js", cwd=tmp_path)
     )
 
 
@@ -85,9 +61,7 @@ def test_the_samples_of_the_guide(app, address, tmp_path):
     (tmp_path / "drizzle/meta/_journal.json").write_text('{"entries": []}')
     (app / "sample.js").write_text("".join(SAMPLES).replace("127.0.0.1:9001", address))
     printed = re.findall(r"console.log.* // (.*)", "".join(SAMPLES))
-    assert [
-        run("node", app / "sample.js", cwd=tmp_path).splitlines() for _ in range(2)
-    ] == [printed] * 2 and printed
+    assert [run("node", app / "sample.js", cwd=tmp_path).splitlines() for _ in range(2)] == [printed] * 2 and printed
 
 
 READER = """
@@ -102,41 +76,21 @@ console.log(sum);
 def test_a_worker_reads_in_its_own_process(app, address, tmp_path):
     (app / "reader.js").write_text(READER)
     with serving_reads(tmp_path, address) as uri:
-        assert (
-            run("node", app / "reader.js", uri, str(READS), cwd=tmp_path)
-            == f"{7 * READS}\n"
-        )
+        assert run("node", app / "reader.js", uri, str(READS), cwd=tmp_path) == f"{7 * READS}\n"
 
 
 @pytest.mark.needs("better-sqlite3")
 @pytest.mark.parametrize("steps", [1500, pytest.param(15_000, marks=pytest.mark.long)])
 def test_values_and_errors_are_those_of_better_sqlite3(app, tmp_path, steps):
-    codes = run(
-        "node",
-        app / "dist/compare.js",
-        nodejs.BETTER_SQLITE3,
-        str(chosen_seed(steps)),
-        str(steps),
-        cwd=tmp_path,
-    ).split()
-    constraints = {
-        f"SQLITE_CONSTRAINT_{it}"
-        for it in ("CHECK", "DATATYPE", "FOREIGNKEY", "NOTNULL", "PRIMARYKEY", "UNIQUE")
-    }
+    codes = run("node", app / "dist/compare.js", nodejs.BETTER_SQLITE3, str(chosen_seed(steps)), str(steps), cwd=tmp_path).split()
+    constraints = {f"SQLITE_CONSTRAINT_{it}" for it in ("CHECK", "DATATYPE", "FOREIGNKEY", "NOTNULL", "PRIMARYKEY", "UNIQUE")}
     assert {"SQLITE_ERROR", "SQLITE_MISMATCH", *constraints} <= set(codes)
 
 
 @pytest.mark.parametrize("orm", ["drizzle", "kysely"])
 @pytest.mark.parametrize("faults", [3, pytest.param(16, marks=pytest.mark.long)])
 def test_a_bank_outlives_its_leaders(app, tmp_path, orm, faults):
-    print(
-        run_bank(
-            ["env", "-C", tmp_path, "node", app / "dist/bank.js", orm],
-            tmp_path,
-            faults,
-            chosen_seed(1),
-        )
-    )
+    print(run_bank(["env", "-C", tmp_path, "node", app / "dist/bank.js", orm], tmp_path, faults, chosen_seed(1)))
 
 
 HOST = """
@@ -149,10 +103,7 @@ ENDINGS = {
     "nothing left to do": (None, 0),
     "exit": ("process.exit(3)", 3),
     "exception": ("throw new Error()", 1),
-    "SIGTERM": (
-        "process.kill(process.pid, 'SIGTERM'); await new Promise(() => setInterval(() => {}, 1000))",
-        -signal.SIGTERM,
-    ),
+    "SIGTERM": ("process.kill(process.pid, 'SIGTERM'); await new Promise(() => setInterval(() => {}, 1000))", -signal.SIGTERM),
     "own listener": (
         "const tick = setInterval(() => {}, 1000); process.once('SIGTERM', async () => {"
         "await db.execute('SELECT 1'); process.exit(4) }); process.kill(process.pid, 'SIGTERM')",
@@ -170,17 +121,11 @@ def start_pair(stack, app, tmp_path, keys=""):
     for address in addresses:
         uri = f"file:app.db?dir={tmp_path}/{address}&address={address}&cluster={','.join(addresses)}&sticky_leader=yes{keys}"
         command = ["node", "--input-type=module", "-e", HOST, uri]
-        hosts[address] = stack.enter_context(
-            subprocess.Popen(command, cwd=app, **PIPES)
-        )
+        hosts[address] = stack.enter_context(subprocess.Popen(command, cwd=app, **PIPES))
         stack.callback(hosts[address].kill)
     assert [host.stdout.readline() for host in hosts.values()] == [b"1\n"] * 2
     with libdqlitepy.Client(addresses) as client:
-        wait_until(
-            lambda: (
-                [member.role for member in client.cluster()] == [libdqlitepy.VOTER] * 2
-            )
-        )
+        wait_until(lambda: [member.role for member in client.cluster()] == [libdqlitepy.VOTER] * 2)
         return hosts.pop(client.leader()), *hosts.values()
 
 
@@ -195,13 +140,7 @@ def test_a_process_ends_inside_a_transaction_and_hands_over(app, tmp_path, endin
     code, status = ENDINGS[ending]
     with ExitStack() as stack:
         leader, other = start_pair(stack, app, tmp_path)
-        assert (
-            tell(
-                leader,
-                "globalThis.tx = await db.transaction(); await tx.execute('CREATE TABLE t (a)')",
-            )
-            == "done"
-        )
+        assert tell(leader, "globalThis.tx = await db.transaction(); await tx.execute('CREATE TABLE t (a)')") == "done"
         if code:
             tell(leader, code)
         leader.stdin.close()

@@ -4,7 +4,7 @@ use std::net::TcpStream;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-use dqlitepy::{Bootstrap, Client, ErrorKind, MetricsFormat, Node, NodeState, Probe, Storage, Trailing};
+use dqlitepy::{Bootstrap, Client, ErrorKind, MetricsFormat, Node, NodeState, Probe, ReadMode, Storage, Trailing};
 
 use crate::support::{ENDLESS, TestResult, content, eventually, free_address, interrupted, kind, single};
 
@@ -199,6 +199,25 @@ fn a_connection_outlives_the_handle_that_ran_its_shared_node() -> TestResult {
     connection.execute_batch("CREATE TABLE t (a)")?;
     first.stop()?;
     connection.execute_batch("INSERT INTO t VALUES (1)")?;
+    Ok(())
+}
+
+#[test]
+fn a_handle_that_does_not_run_its_shared_node_answers_reads_itself() -> TestResult {
+    let (directory, address) = (tempfile::tempdir()?, free_address()?);
+    let first = Node::new(1, &address, &directory, &[])?;
+    let second = Node::new(1, &address, &directory, &[])?;
+    for node in [&first, &second] {
+        node.set_shared(true)?;
+        node.launch()?;
+    }
+    let connection = second.open("test.db")?;
+    connection.set_read_mode(ReadMode::Linearizable)?;
+    connection.execute_batch("CREATE TABLE t (a); INSERT INTO t VALUES (1)")?;
+    assert_eq!(content(&connection)?, "1");
+    let metrics = second.metrics(MetricsFormat::Prometheus)?;
+    let is_counted = |line: &str| line.starts_with("dqlitepy_node_worker_reads_total") && line.ends_with(" 1");
+    assert!(metrics.lines().any(is_counted), "{metrics}");
     Ok(())
 }
 

@@ -166,10 +166,12 @@ impl Member {
     }
 
     /// Simulates a client that uses this library as a SQLite extension. The client rereads pages of the database version that it
-    /// last saw, and asks which pages have changed since. Both answers are checked against `log`.
+    /// last saw, and asks which pages have changed since. Both answers are checked against `log`. On database 0 the client is a
+    /// worker, which may be refused a page that has changed.
     pub(super) fn follow(&mut self, database: usize, log: &Log) {
         let (store, name) = (&self.store, NAMES[database]);
-        let (lineage, oldest) = store.open_history(name).unwrap();
+        let is_worker = database == 0;
+        let (lineage, oldest) = store.open_history_for(name, !is_worker).unwrap();
         let (known, since) = std::mem::replace(&mut self.holders.versions[database], (lineage, self.applied));
         let (then, now) = (&log.at(since).after[database], &log.at(self.applied).after[database]);
         if known != lineage || since < oldest {
@@ -177,7 +179,9 @@ impl Member {
         }
         let first = 1 + below(then.len());
         let fetch = store.fetch(name, since, first as u32, (then.len() + 1 - first).min(64) as u32);
-        for (number, stamp) in pages_in(&mut Reader(&bytes_of(store, &fetch.unwrap()).unwrap())) {
+        assert!(fetch.is_some() || is_worker);
+        let fetched = fetch.map(|it| pages_in(&mut Reader(&bytes_of(store, &it).unwrap())));
+        for (number, stamp) in fetched.into_iter().flatten() {
             assert_eq!(stamp, then[number as usize - 1], "page {number} of an earlier state");
         }
         let mut room = vec![0; LARGEST_VERSION];
