@@ -3,7 +3,7 @@
 import json
 import subprocess
 import sys
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
@@ -134,6 +134,16 @@ def test_only_a_worker_without_a_transaction_or_special_settings_answers(host):
     for setup in "BEGIN", "BEGIN READ ONLY", "CREATE TEMP TABLE u (a)", "ATTACH '' AS u", "PRAGMA case_sensitive_like = 1":
         assert answered(host.worker, setup) == 0, setup
     assert answered(host.node, "") == 0
+
+
+def test_a_pragma_that_was_only_compiled_keeps_reads_on_the_node(host):
+    pragma = "PRAGMA case_sensitive_like = 1"
+    for step in f"describe({pragma!r})", f"execute('EXPLAIN {pragma}').fetchall()", f"execute('{pragma} garbage')":
+        host.worker("other = connect()")
+        assert host.worker("""counted(lambda: one("SELECT 'a' LIKE 'A'", on=other))""") == [1, 1, 0]
+        with suppress(Raised):
+            host.worker(f"other.{step}")
+        assert host.worker("""counted(lambda: one("SELECT 'a' LIKE 'A'", on=other))""") == [0, 0, 0], step
 
 
 LEFT_TO_THE_NODE = {

@@ -344,6 +344,7 @@ impl Session {
         {
             self.apply_counters(rowid, statement, deadline)?;
         }
+        worker::note_sent(self, statement);
         if let Call::Query(params, _, receiver) = call
             && worker::try_read(self, statement, *params, receiver, deadline)?
         {

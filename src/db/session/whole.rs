@@ -192,6 +192,7 @@ impl Session {
 fn is_plain(statement: &Statement<'_>, params: Params<'_>) -> bool {
     matches!(statement.kind, Sql::Read | Sql::Insert | Sql::Change)
         && !statement.taints_session()
+        && !statement.explains_setting()
         && !statement.has_uncounted_parameter()
         && parameters(statement.text).len() == params.len()
 }

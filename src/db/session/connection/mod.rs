@@ -94,7 +94,8 @@ struct Live {
 /// What the reads in the caller's process know about a connection.
 #[derive(Default)]
 pub(super) struct WorkerState {
-    pub(super) is_beside_node: Option<bool>,
+    /// Whether such reads equal those on this connection. None until the first one.
+    pub(super) is_usable: Option<bool>,
     /// The id of the database's change history, from the last answer to VERSION, and the time of that answer.
     pub(super) lineage: Option<(u64, Instant)>,
     seen_open: Option<Instant>,

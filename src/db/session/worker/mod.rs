@@ -21,7 +21,7 @@ use super::connection::rows::Receiver;
 use super::failure::{Failed, unread};
 use super::local_reads::ReadMode;
 use super::{Attempt, Place, Session, pipelined};
-use crate::db::sql::{Statement, Variant};
+use crate::db::sql::{Kind as Sql, Lifetime, Statement, Variant};
 use crate::engine::reader;
 use crate::metrics::Count;
 use crate::statements::admission::LARGEST_ROW;
@@ -49,6 +49,24 @@ const HARMLESS: [&str; 15] = [
     "temp_store",
 ];
 
+/// Call it before a statement is sent. Most PRAGMAs take effect when they are compiled, even if they are only described or
+/// explained, or fail. The session records only those that succeed.
+#[inline]
+pub(super) fn note_sent(session: &mut Session, statement: &Statement<'_>) {
+    let may_change_reads = match statement.kind {
+        Sql::Read => statement.explains_setting(),
+        Sql::Pragma if statement.taints_session() => match statement.lifetime(true) {
+            Lifetime::Transaction => false,
+            Lifetime::Connection => true,
+            Lifetime::Session(name) => !HARMLESS.contains(&name.as_str()),
+        },
+        _ => false,
+    };
+    if may_change_reads {
+        session.connection().worker().is_usable = Some(false);
+    }
+}
+
 /// Returns true if `receiver` has got the whole result. An error means that a request has ended the connection.
 #[inline]
 pub(super) fn try_read(
@@ -66,7 +84,7 @@ pub(super) fn try_read(
 
 /// Returns true if the connection leads to the shared node in another process, and that node's SQL works as this library's does.
 fn is_beside_node(session: &mut Session) -> bool {
-    if let Some(is_so) = session.connection().worker().is_beside_node {
+    if let Some(is_so) = session.connection().worker().is_usable {
         return is_so;
     }
     let (address, connector) = (session.connection().address.clone(), session.connector());
@@ -77,7 +95,7 @@ fn is_beside_node(session: &mut Session) -> bool {
     }
     let terms = session.connection().conn().ok().and_then(|conn| conn.worker_terms);
     let is_so = is_shared && !is_here && terms.is_some_and(|it| it.build == reader::build_id());
-    *session.connection().worker().is_beside_node.insert(is_so)
+    *session.connection().worker().is_usable.insert(is_so)
 }
 
 /// A short first part means that the result was large the last time. The leader makes reads wait for a pipelined transaction.
