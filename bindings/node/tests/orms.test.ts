@@ -237,7 +237,15 @@ test("old orphans that a migration removes excuse no new ones", async () => {
   const client = await fresh({ pragmas: { foreign_keys: false } });
   await client.batch([...TABLES, ...FILL, "INSERT INTO toy VALUES (7), (8)"]);
   await assert.rejects(client.batch(["DROP TABLE toy", "DELETE FROM owner"], "migration"), { ...BROKEN_KEY, message: /pet/ });
-  await client.batch(["ALTER TABLE toy RENAME TO archive", TABLES[2] as string], "migration");
+  const cat = ["DROP TABLE toy", "CREATE TABLE cat (owner REFERENCES owner)", "INSERT INTO cat VALUES (7)"];
+  await assert.rejects(client.batch(cat, "migration"), { ...BROKEN_KEY, message: /in cat / });
+  for (const value of [8, 9]) {
+    const steps = ["DELETE FROM toy WHERE rowid = 2", `INSERT INTO toy VALUES (${value})`];
+    await assert.rejects(client.batch(steps, "migration"), { ...BROKEN_KEY, message: /in toy / });
+  }
+  const copy = ["CREATE TABLE new (pet REAL REFERENCES PET)", "INSERT INTO new SELECT * FROM toy ORDER BY 1 DESC"];
+  await client.batch([...copy, "DROP TABLE toy", "ALTER TABLE new RENAME TO toy"], "migration");
+  await client.batch(["ALTER TABLE toy RENAME TO archive", TABLES[2] as string, "ALTER TABLE pet RENAME TO beast"], "migration");
 });
 
 test("a migration cannot take the uniqueness from a column that others refer to", async () => {

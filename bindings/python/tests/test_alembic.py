@@ -162,6 +162,11 @@ INSERT INTO odd VALUES (9);
 """
 
 
+def rebuilt(table, column):
+    copy = f"CREATE TABLE new ({column}); INSERT INTO new SELECT * FROM {table}"
+    return f"{copy}; DROP TABLE {table}; ALTER TABLE new RENAME TO {table}"
+
+
 @pytest.mark.parametrize(
     ("script", "refused"),
     [
@@ -170,6 +175,16 @@ INSERT INTO odd VALUES (9);
         ("DROP TABLE toy; ALTER TABLE loose ADD COLUMN pet REFERENCES owner; UPDATE loose SET pet = 9", "loose"),
         ("DROP INDEX place; UPDATE owner SET town = 'Paris' WHERE id = 1", 'a "card'),
         ('DROP INDEX place; UPDATE "a ""card" SET owner = 8 WHERE owner IS NULL', 'a "card'),
+        ("UPDATE toy SET box = 4 WHERE box = 1", "toy"),
+        ("UPDATE toy SET box = 2 WHERE box = 1", "toy"),
+        ("""DELETE FROM "a ""card" WHERE owner = 9; DELETE FROM pet; DELETE FROM owner WHERE id = 1""", 'a "card'),
+        ("DROP TABLE toy; CREATE TABLE cat (owner REFERENCES owner); INSERT INTO cat VALUES (3)", "cat"),
+        ("DROP TABLE toy; CREATE TABLE cat (a PRIMARY KEY REFERENCES absent) WITHOUT ROWID; INSERT INTO cat VALUES (4)", "cat"),
+        ("ALTER TABLE odd ADD COLUMN other REFERENCES owner; UPDATE odd SET other = 8", "odd"),
+        (rebuilt("toy", "box TEXT REFERENCES absent"), None),
+        (rebuilt("toy", "box REAL PRIMARY KEY REFERENCES absent") + "; DELETE FROM toy WHERE box = 1", None),
+        (rebuilt("toy", "box REFERENCES owner"), None),
+        (rebuilt("odd", "owner REFERENCES OWNER"), None),
         ("DROP INDEX place", None),  # a later revision may create the index again
         ("ALTER TABLE toy RENAME TO ball; ALTER TABLE owner RENAME TO keeper", None),
         ("ALTER TABLE toy RENAME TO archive; CREATE TABLE toy (box REFERENCES absent)", None),

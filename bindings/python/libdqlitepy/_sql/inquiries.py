@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from collections import Counter, defaultdict
 from collections.abc import Generator, Sequence
 from itertools import groupby
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from libdqlitepy import errors
 from libdqlitepy._sql.statement import Statement, Target, says_fail
@@ -12,68 +13,98 @@ from libdqlitepy._values import Values
 
 T = TypeVar("T")
 Inquiry = Generator[tuple[str, Sequence[object]], list[Values], T]
-Orphans = dict[str, int | None]
-"""For each table, how many of its foreign keys refer to nothing; None if one of them names a missing column."""
 
+
+class Orphans(NamedTuple):
+    """The foreign keys that refer to nothing. SQLite ignores the case of names, so they are compared in small letters."""
+
+    tables: frozenset[str]
+    keys: Counter[tuple[str, str, str]]
+    """The number of rows for each child table, parent table and value."""
+
+
+NO_ORPHANS = Orphans(frozenset(), Counter())
 _TABLES = "SELECT name, sql LIKE '%REFERENCES%' FROM main.sqlite_master WHERE type = 'table'"
-_ORPHANS = 'SELECT "table", count(*) FROM pragma_foreign_key_check{} GROUP BY 1'
+_CHILDREN = 'SELECT DISTINCT "table" FROM pragma_foreign_key_check{}'
 # Each column of a table's foreign keys. The parent's column is NULL if it does not exist.
 _KEYS = """
 SELECT key.id, key."table", key."from", parent.name
 FROM pragma_foreign_key_list(?, 'main') AS key LEFT JOIN pragma_table_xinfo(key."table", 'main') AS parent
-ON iif(key."to" IS NULL, parent.pk = key.seq + 1, parent.name = key."to" COLLATE NOCASE) ORDER BY key.id
+ON iif(key."to" IS NULL, parent.pk = key.seq + 1, parent.name = key."to" COLLATE NOCASE) ORDER BY key.id, key.seq
 """
+# A rebuild may change a column's type, so 7, 7.0 and '7' give the same text.
+_VALUE = "hex(iif(typeof({0}) = 'real' AND {0} = CAST({0} AS INTEGER), CAST({0} AS INTEGER), {0}))"
 
 
-def count_orphans() -> Inquiry[Orphans]:
-    """One foreign key to a column that is not unique fails SQLite's check of all tables, so each is then checked alone."""
+def find_orphans(*, is_start: bool) -> Inquiry[Orphans]:
+    """A key to a missing column cannot be checked. At the start its values count as orphans, so that it may be corrected."""
     tables = yield _TABLES, ()
-    orphans: Orphans = {table: 0 for table, _ in tables}
-    if (found := (yield from _check_keys(_ORPHANS.format(""), ()))) is not None:
-        return orphans | found
-    for table in [table for table, is_child in tables if is_child]:
-        found = yield from _check_keys(_ORPHANS.format("(?, 'main')"), (table,))
-        orphans[table] = (yield from _count_by_joins(table)) if found is None else found.get(table, 0)
+    orphans = Orphans(frozenset(table.lower() for table, _ in tables), Counter())
+    suspects = yield from _check_keys(_CHILDREN.format(""), ())
+    if suspects is None:
+        # One foreign key to a column that is not unique fails SQLite's check of all tables.
+        suspects = []
+        for table in [table for table, is_child in tables if is_child]:
+            if (yield from _check_keys(_CHILDREN.format("(?, 'main')"), (table,))) != []:
+                suspects.append(table)
+    for table in suspects:
+        for (_, parent), key in groupby((yield _KEYS, (table,)), lambda column: column[:2]):
+            columns = [(ours, theirs) for _, _, ours, theirs in key]
+            if is_start or parent.lower() not in orphans.tables or all(theirs is not None for _, theirs in columns):
+                for value, count in (yield _orphans_query(table, parent, columns), ()):
+                    orphans.keys[table, parent.lower(), value] += count
     return orphans
 
 
-def _check_keys(sql: str, parameters: Sequence[object]) -> Inquiry[Orphans | None]:
+def _check_keys(sql: str, parameters: Sequence[object]) -> Inquiry[list[str] | None]:
     try:
-        return dict((yield sql, parameters))
+        return [table for (table,) in (yield sql, parameters)]
     except errors.OperationalError as error:
         if "foreign key mismatch" not in str(error):
             raise
         return None
 
 
-def _count_by_joins(table: str) -> Inquiry[int | None]:
-    """Counts as foreign_key_check does, but needs no unique columns. The parent's affinity and collation decide."""
-    orphans = 0
-    for (_, parent), key in groupby((yield _KEYS, (table,)), lambda column: column[:2]):
-        columns = [(ours, theirs) for _, _, ours, theirs in key]
-        if any(theirs is None for _, theirs in columns):
-            return None
+def _orphans_query(table: str, parent: str, columns: list[tuple[str, str]]) -> str:
+    """Finds what foreign_key_check does, but needs no unique columns. The parent's affinity and collation decide."""
+    source = f"main.{_quoted(table)} AS child"
+    conditions = [f"child.{_quoted(ours)} NOT NULL" for ours, _ in columns]
+    if all(theirs is not None for _, theirs in columns):
         matches = " AND ".join(f"parent.{_quoted(theirs)} = +child.{_quoted(ours)}" for ours, theirs in columns)
-        is_set = " AND ".join(f"child.{_quoted(ours)} NOT NULL" for ours, _ in columns)
-        join = f"main.{_quoted(table)} AS child LEFT JOIN main.{_quoted(parent)} AS parent ON {matches}"
-        [(count,)] = yield f"SELECT count(*) FROM {join} WHERE {is_set} AND parent.{_quoted(columns[0][1])} IS NULL", ()
-        orphans += count
-    return orphans
+        source += f" LEFT JOIN main.{_quoted(parent)} AS parent ON {matches}"
+        conditions.append(f"parent.{_quoted(columns[0][1])} IS NULL")
+    value = " || ' ' || ".join(_VALUE.format(f"child.{_quoted(ours)}") for ours, _ in columns)
+    return f"SELECT {value}, count(*) FROM {source} WHERE {' AND '.join(conditions)} GROUP BY 1"
 
 
 def _quoted(name: str) -> str:
     return '"' + name.replace('"', '""') + '"'
 
 
+def _count_new(before: Orphans, after: Orphans) -> Counter[str]:
+    """Pairs each orphan with an old one of the same value. A new name may be that of any renamed table."""
+    gone: dict[str, Counter[tuple[str, str]]] = defaultdict(Counter)
+    for (table, parent, value), count in (before.keys - after.keys).items():
+        gone[value][table, parent] = count
+    gains: Counter[str] = Counter()
+    for (table, parent, value), count in (after.keys - before.keys).items():
+        unpaired = count
+        for (old_table, old_parent), old_count in gone[value].items():
+            is_same = old_table.lower() == table.lower()
+            is_new_parent = parent in after.tables and parent not in before.tables
+            fits_parent = parent == old_parent or is_new_parent or (is_same and old_parent not in after.tables)
+            if fits_parent and (is_same or table.lower() not in before.tables):
+                paired = min(unpaired, old_count)
+                gone[value][old_table, old_parent] -= paired
+                unpaired -= paired
+        gains[table] += unpaired
+    return +gains
+
+
 def refuse_new_orphans(before: Orphans) -> Inquiry[None]:
-    """No table may gain orphans. A new name may be that of a renamed table, so it may have those that other names have lost."""
-    after = yield from count_orphans()
-    counts = {table: (before.get(table, 0), after.get(table, 0)) for table in before | after}
-    growth = {table: new - old for table, (old, new) in counts.items() if old is not None and new is not None}
-    gains = {table: count for table, count in growth.items() if count > 0 and (table in before or sum(growth.values()) > 0)}
-    if gains:
+    if gains := _count_new(before, (yield from find_orphans(is_start=False))):
         raise errors.IntegrityError(
-            f"after the transaction more foreign keys would refer to nothing ({sum(gains.values())}), in {', '.join(gains)}. "
+            f"after the transaction more foreign keys would refer to nothing ({gains.total()}), in {', '.join(sorted(gains))}. "
             "Actions such as ON DELETE CASCADE do not run in an Alembic migration or after begin(foreign_keys=False), even "
             "with PRAGMA foreign_keys = ON. So the migration must delete the children first, or correct their keys; "
             "PRAGMA foreign_key_check lists them before the commit."
