@@ -3,6 +3,7 @@
 //!
 //! SQLite takes a word in double quotes for a string if no column has that name. ORMs quote every name in the same way. SQLite
 //! never looks at some clauses, such as the terms beside `AND 0`, so such a word stays only with a proof that it is a name.
+//! In a few places, SQLite takes any name for a string, even without quotes.
 
 use dqlitepy_common::sql::{Class, Tokens, pieces};
 
@@ -22,6 +23,16 @@ const ROW_VERBS: [&str; 7] = ["SELECT", "INSERT", "UPDATE", "DELETE", "REPLACE",
 const SCHEMA_VERBS: [&str; 5] = ["CREATE", "ALTER", "DROP", "ANALYZE", "REINDEX"];
 /// In a statement on the schema, these words begin a clause that may have values.
 const VALUE_CLAUSES: [&str; 7] = ["AS", "WHERE", "CHECK", "DEFAULT", "BEGIN", "WHEN", "USING"];
+/// The words that are no strings after DEFAULT.
+const DEFAULT_KEYWORDS: [&str; 7] = [
+    "NULL",
+    "TRUE",
+    "FALSE",
+    "CURRENT_TIME",
+    "CURRENT_DATE",
+    "CURRENT_TIMESTAMP",
+    "VALUES",
+];
 
 /// Returns `sql` as `mask` writes it, for a statement whose compiled form is not at hand.
 pub(super) fn without_literals(sql: &str) -> String {
@@ -37,6 +48,7 @@ pub(super) fn mask(sql: &[u8], is_cut: bool, look_up: Option<LookUp<'_>>, out: &
     let has_verb = |verbs: &[&str]| verb.is_some_and(|verb| verbs.iter().any(|it| verb.is(it)));
     let (works_on_rows, works_on_schema) = (has_verb(&ROW_VERBS), has_verb(&SCHEMA_VERBS));
     let (mut at, mut before, mut definition) = (0, [&b""[..]; 2], Definition::default());
+    let mut arguments = Arguments::Undecided;
     for (class, text) in pieces(sql) {
         at += text.len();
         let is_name = || match text {
@@ -57,6 +69,9 @@ pub(super) fn mask(sql: &[u8], is_cut: bool, look_up: Option<LookUp<'_>>, out: &
         };
         match class {
             Class::String | Class::Blob | Class::Number => out.push('?'),
+            Class::Word | Class::Quoted if is_default(before, text) || arguments.has_string(before[1], text) => {
+                out.push('?')
+            }
             Class::Quoted if !is_name() => out.push('?'),
             Class::Blank => push(out, ' '),
             _ if text.iter().all(u8::is_ascii_graphic) => out.push_str(str::from_utf8(text).unwrap_or_default()),
@@ -69,6 +84,7 @@ pub(super) fn mask(sql: &[u8], is_cut: bool, look_up: Option<LookUp<'_>>, out: &
         }
         if class != Class::Blank {
             before = [before[1], text];
+            arguments.pass(class, text);
             if works_on_schema {
                 definition.pass(class, text);
             }
@@ -82,6 +98,54 @@ pub(super) fn mask(sql: &[u8], is_cut: bool, look_up: Option<LookUp<'_>>, out: &
 
 fn is_one_of(text: &[u8], words: &[&str]) -> bool {
     words.iter().any(|word| text.eq_ignore_ascii_case(word.as_bytes()))
+}
+
+/// Returns true if the name is a column's default. A foreign key's SET DEFAULT has no value.
+fn is_default([first, second]: [&[u8]; 2], name: &[u8]) -> bool {
+    is_one_of(second, &["DEFAULT"]) && !is_one_of(first, &["SET"]) && !is_one_of(name, &DEFAULT_KEYWORDS)
+}
+
+/// The position in a statement whose arguments are strings, with or without quotes.
+#[derive(Clone, Copy)]
+enum Arguments {
+    Undecided,
+    None,
+    PragmaName,
+    PragmaValue,
+    Attach,
+    /// A virtual table's module gets its options as text.
+    Module {
+        is_in_value: bool,
+    },
+}
+
+impl Arguments {
+    fn pass(&mut self, class: Class, text: &[u8]) {
+        *self = match *self {
+            Self::Undecided
+                if class == Class::Semicolon || is_one_of(text, &["EXPLAIN", "QUERY", "PLAN", "CREATE"]) =>
+            {
+                return;
+            }
+            Self::Undecided if is_one_of(text, &["PRAGMA"]) => Self::PragmaName,
+            Self::Undecided if is_one_of(text, &["ATTACH"]) => Self::Attach,
+            Self::Undecided if is_one_of(text, &["VIRTUAL"]) => Self::Module { is_in_value: false },
+            Self::Undecided => Self::None,
+            Self::PragmaName if matches!(text, b"=" | b"(") => Self::PragmaValue,
+            Self::Module { .. } if matches!(text, b"=" | b",") => Self::Module {
+                is_in_value: text == b"=",
+            },
+            _ => return,
+        };
+    }
+
+    fn has_string(self, before: &[u8], name: &[u8]) -> bool {
+        match self {
+            Self::PragmaValue | Self::Module { is_in_value: true } => true,
+            Self::Attach => !is_one_of(name, &["DATABASE", "AS", "KEY"]) && !is_one_of(before, &["AS"]),
+            _ => false,
+        }
+    }
 }
 
 /// Returns true if only a name can stand between these two tokens and the rest of a statement.

@@ -94,6 +94,18 @@ fn values_are_removed_and_names_stay() {
         ),
         ("SELECT -- it's\n\t1 /* 'a */ + größe\x1b", "SELECT ? + größe"),
         ("SELECT max'a', 'cut", "SELECT max?, ?"),
+        (
+            "CREATE TABLE t (a DEFAULT /**/ word, b default [x y], c DEFAULT NULL REFERENCES u ON DELETE SET DEFAULT NOT NULL)",
+            "CREATE TABLE t (a DEFAULT ?, b default ?, c DEFAULT NULL REFERENCES u ON DELETE SET DEFAULT NOT NULL)",
+        ),
+        ("INSERT INTO t DEFAULT VALUES", "INSERT INTO t DEFAULT VALUES"),
+        ("EXPLAIN PRAGMA main.key = word", "EXPLAIN PRAGMA main.key = ?"),
+        ("PRAGMA key(`word`)", "PRAGMA key(?)"),
+        ("ATTACH file AS other KEY word", "ATTACH ? AS other KEY ?"),
+        (
+            "CREATE VIRTUAL TABLE t USING m(a, password = two words, b)",
+            "CREATE VIRTUAL TABLE t USING m(a, password = ? ?, b)",
+        ),
     ] {
         assert_eq!(without_literals(sql), expected);
     }

@@ -320,6 +320,18 @@ def test_a_transaction_that_holds_the_lock_for_long_is_logged(start, log, begin,
     assert line.endswith('on "app.db", which began with: INSERT INTO "t" ("a") VALUES (?)')
 
 
+def test_the_log_hides_a_string_without_quotes(start, log):
+    place = start(slow_statement_ms=50)
+    with wire.Wire(place.node.address) as holder:
+        holder.open("app.db")
+        for sql in "BEGIN", "CREATE TABLE u (a DEFAULT secret, b DEFAULT [secret], c DEFAULT NULL)":
+            holder.execute(sql)
+        wait_until(lambda: place.session("idle_in_transaction").state_ms > 50)
+        holder.execute("COMMIT")
+    ending = "CREATE TABLE u (a DEFAULT ?, b DEFAULT ?, c DEFAULT NULL)"
+    wait_until(lambda: any(line.endswith(ending) for line in logged(log, "slow transaction")), 10)
+
+
 def test_histograms_count_statements_commits_and_syncs(place):
     def counts():
         names = [("statement", {"kind": "read"}), ("statement", {"kind": "write"}), ("commit", {}), ("disk_sync", {})]
