@@ -16,20 +16,20 @@ use crate::fork::PerProcess;
 static OPEN: PerProcess<Mutex<Vec<(usize, usize)>>> = PerProcess::new();
 
 fn is_open(connection: &Connection) -> bool {
-    let address = connection.sole_user();
+    let address = connection.address();
     OPEN.get().lock().iter().any(|(owner, _)| Some(*owner) == address)
 }
 
 /// Runs the PRAGMA, and returns whether a block is open afterwards.
 pub(super) fn pragma(host: &Connection, value: Option<&str>) -> Result<bool> {
-    match (value, host.sole_user()) {
+    match (value, host.address()) {
         (None, _) => {}
         (Some("1"), Some(connection)) => {
             forget(host);
             OPEN.get().lock().push((connection, ptr::from_ref(host).addr()));
         }
         (Some("0"), Some(connection)) => OPEN.get().lock().retain(|(owner, _)| *owner != connection),
-        _ => return Err(Error::invalid("dqlitepy_block takes 0 or 1, and needs a private cache")),
+        _ => return Err(Error::invalid("dqlitepy_block takes 0 or 1")),
     }
     Ok(is_open(host))
 }

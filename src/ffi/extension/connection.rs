@@ -43,19 +43,15 @@ pub(super) struct Connection {
     pub(super) busy_handler: *const BusyHandler,
     /// The file's role in its SQLite connection: main or attached database. None until `find_place` has determined the role.
     place: Option<Place>,
-    shares_cache: bool,
 }
 
 impl Connection {
-    /// Creates the connection state of a file. In shared-cache mode (`shares_cache`) the file is assumed to be the main database,
-    /// because asking SQLite for the file's role would lock the shared cache, which other connections may be using.
-    pub(super) fn new(api: Api, shares_cache: bool) -> Self {
+    pub(super) fn new(api: Api) -> Self {
         Self {
             api,
             handle: ptr::null(),
             busy_handler: ptr::null(),
-            place: shares_cache.then_some(Place::Main),
-            shares_cache,
+            place: None,
         }
     }
 
@@ -97,9 +93,9 @@ impl Connection {
         (sql.and_then(|it| words(it.valid()).next())).is_some_and(|verb| verb.eq_ignore_ascii_case("VACUUM"))
     }
 
-    /// Returns the address of the connection, unless other connections may use the file too.
-    pub(super) fn sole_user(&self) -> Option<usize> {
-        self.handle().filter(|_| !self.shares_cache).map(|handle| handle.addr())
+    /// Returns the address of the connection. With a shared cache, that is the connection that has used the file last.
+    pub(super) fn address(&self) -> Option<usize> {
+        self.handle().map(|handle| handle.addr())
     }
 
     /// Determines the role of `file` in its SQLite connection: the main database, the main database wrapped by another VFS, or an
@@ -197,10 +193,7 @@ impl Host for Connection {
         // SAFETY: the statement stays while the connection's mutex is held.
         let has_columns = |statement| unsafe { self.api.column_count(statement) } > 0;
         // A VFS above this one may withhold the end of a statement that has changed nothing.
-        !self.shares_cache
-            && self.place() == Place::Main
-            && !self.is_in_transaction()
-            && !self.busy_statements().any(has_columns)
+        self.place() == Place::Main && !self.is_in_transaction() && !self.busy_statements().any(has_columns)
     }
 
     fn warn(&self, message: &str) {

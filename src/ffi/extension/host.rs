@@ -38,7 +38,6 @@ pub(super) mod flag {
     pub(in super::super) const MAIN_DB: c_int = 0x100;
     pub(in super::super) const MAIN_JOURNAL: c_int = 0x800;
     pub(in super::super) const SUPER_JOURNAL: c_int = 0x4000;
-    pub(in super::super) const SHARED_CACHE: c_int = 0x2_0000;
     pub(in super::super) const WAL: c_int = 0x8_0000;
 }
 

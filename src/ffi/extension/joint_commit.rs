@@ -43,7 +43,7 @@ fn with_super_journal<T: Default>(body: impl FnOnce(&mut (CString, Option<usize>
 pub(super) unsafe fn enter(file: *mut Inner) {
     // SAFETY: the caller's promise.
     let inner = unsafe { &mut *file };
-    if let (None, Some(connection)) = (inner.listed_under, inner.connection.sole_user()) {
+    if let (None, Some(connection)) = (inner.listed_under, inner.connection.address()) {
         inner.listed_under = Some(connection);
         LOCKED.get().lock().push((connection, file.expose_provenance()));
     }

@@ -24,7 +24,7 @@ use crate::ffi::guard::{caught, guard_value};
 use crate::settings::{Settings, look_up};
 use connection::Connection;
 use database::Database;
-use host::flag::{MAIN_DB, MAIN_JOURNAL, READONLY, SHARED_CACHE, SUPER_JOURNAL, WAL};
+use host::flag::{MAIN_DB, MAIN_JOURNAL, READONLY, SUPER_JOURNAL, WAL};
 use host::{Api, RawFile, RawVfs, code, text};
 use journal::Journal;
 use names::Names;
@@ -264,7 +264,7 @@ unsafe extern "C" fn open(
                     true => error.with("to ATTACH a local file, which is not replicated, write file:PATH?vfs=unix"),
                     false => error,
                 });
-                let connection = Connection::new(api, flags & SHARED_CACHE != 0);
+                let connection = Connection::new(api);
                 let is_placeholder = api.uri_boolean(name, c"_dqlitepy_placeholder".as_ptr(), 0) != 0;
                 let names = Names::new(path, api.filename_journal(name), api.filename_wal(name), is_placeholder);
                 file.cast::<Database>()
