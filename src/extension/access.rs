@@ -165,11 +165,11 @@ impl Access {
         };
         let client = self.cluster.client_of(&node)?;
         let failed = |error| Error::invalid(format!("dir {}: {error}", dir.display()));
-        directory::open(dir).map_err(failed)?;
+        let descriptor = directory::open(dir).map_err(failed)?;
         let _ = self.handover.set(Arc::new(Handover::open(dir).map_err(failed)?));
         let access = Arc::clone(self);
         let keeper = Keeper::begin(node, Goal::Serve, move |place| access.follow(place, &client))?;
-        self.keeper.get_or_init(|| keeper);
+        self.keeper.get_or_init(|| keeper).announce_extension(descriptor);
         Ok(())
     }
 }

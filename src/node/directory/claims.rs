@@ -24,6 +24,7 @@ pub(crate) const STARTS: i64 = 1 << 62;
 const FIRST: i64 = 1 << 60;
 const SERVING: Range<i64> = FIRST..FIRST + 1;
 const HANDLES: Range<i64> = FIRST + 2..FIRST + 3;
+const EXTENSIONS: Range<i64> = FIRST + 4..FIRST + 5;
 const WIDTH: i64 = 1 << 52;
 /// The node's process claims the start of this range plus the number of its network namespace. Another container cannot see that
 /// process in /proc.
@@ -149,6 +150,15 @@ impl Claims {
 
     pub(crate) fn sees_handles(&self) -> bool {
         sys::locked_byte(&self.0, HANDLES).is_some()
+    }
+
+    /// Says that this process uses the extension, and would take the node over.
+    pub(crate) fn announce_extension(&self) {
+        sys::share_bytes(&self.0, EXTENSIONS);
+    }
+
+    pub(crate) fn sees_extension(&self) -> bool {
+        sys::locked_byte(&self.0, EXTENSIONS).is_some()
     }
 }
 

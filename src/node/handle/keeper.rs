@@ -59,6 +59,8 @@ pub(crate) struct Keeper {
     pub(super) claims: Claims,
     /// The claims of the shared handle for which this keeper works.
     pub(super) handle: OnceLock<Weak<Claims>>,
+    /// The claim of the extension for which this keeper works. It outlasts each start of the node, unlike `claims`.
+    extension: OnceLock<Claims>,
     watched: Arc<File>,
     /// The lock file of the only data on which the node may start. It stays open, so that no new file gets its inode.
     pinned: OnceLock<(File, LockFile)>,
@@ -90,6 +92,7 @@ impl Keeper {
             node,
             claims: Claims(open()?),
             handle: OnceLock::new(),
+            extension: OnceLock::new(),
             watched: Arc::new(open()?),
             dir,
             pinned: OnceLock::new(),

@@ -2,6 +2,7 @@
 //!
 //! Workers often end together, and the last one need not run the node. It then waits until it has taken the node over.
 
+use std::fs::File;
 use std::sync::Weak;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -9,6 +10,7 @@ use std::time::{Duration, Instant};
 use crate::client::{Role, assign, members_of};
 use crate::error::Kind;
 use crate::net::Address;
+use crate::node::directory::claims::Claims;
 use crate::node::directory::files::{self, entry};
 use crate::node::handle::Node;
 use crate::node::handle::keeper::{Keeper, Place};
@@ -20,6 +22,18 @@ use crate::{limits, log};
 const POLL: Duration = Duration::from_millis(5);
 
 impl Keeper {
+    /// Shows the host's other processes that this one uses the extension. `dir` is a new descriptor of the data directory.
+    pub(crate) fn announce_extension(&self, dir: File) {
+        self.extension.get_or_init(|| Claims(dir)).announce_extension();
+    }
+
+    /// Like `announce_departure`, for a keeper of the extension that can have the node.
+    pub(super) fn withdraw_extension(&self) -> Option<Address> {
+        self.extension.get()?.withdraw();
+        let can_run = self.has_node() || matches!(self.place(), Place::Undecided | Place::Elsewhere);
+        can_run.then(|| self.announce_departure())?
+    }
+
     /// In a cluster of two, tells the host's other processes that this one leaves, and returns the other member.
     pub(crate) fn announce_departure(&self) -> Option<Address> {
         self.node.forgo_vote_if_joining();

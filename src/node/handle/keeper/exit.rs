@@ -40,13 +40,18 @@ fn stop_nodes() {
     // The extension's transactions continue after a takeover, so only handles need the stop.
     let (keepers, of_extension): (Vec<_>, Vec<_>) =
         (keepers.iter().filter_map(Weak::upgrade)).partition(|it| it.claims.sees_handles());
-    // An election would delay the other hosts' writers, and could fail the one that has the write lock.
-    for keeper in of_extension.into_iter().filter(|it| leads_others(it)) {
-        spawn_stop(&stopping, move || {
-            if let Ok(running) = keeper.node.running() {
-                running.give_lead_away(limit);
-            }
-        });
+    let partners: Vec<_> = of_extension.iter().map(|it| it.withdraw_extension()).collect();
+    for (keeper, partner) in of_extension.into_iter().zip(partners) {
+        if let Some(partner) = partner.filter(|_| !keeper.claims.sees_extension()) {
+            spawn_stop(&stopping, move || keeper.hand_over_if_last(&partner, deadline));
+        } else if leads_others(&keeper) {
+            // An election would delay the other hosts' writers, and could fail the one that has the write lock.
+            spawn_stop(&stopping, move || {
+                if let Ok(running) = keeper.node.running() {
+                    running.give_lead_away(limit);
+                }
+            });
+        }
     }
     // All of them first, because several may share a directory. The extension's keeper matters only if it runs the node.
     let departs = |it: &Keeper| !it.is_leaving() && (it.handle.get().is_some() || it.has_node());
