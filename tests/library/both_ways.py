@@ -253,7 +253,7 @@ class World:
 
     def play(self, steps):
         weights = {"read": 60, "rows": 6, "schema": 2, "own_write": 3, "transaction": 1, "state": 2, "reopen": 3, "reset": 1}
-        rare = ["replace", "restore", "threads", "race"] + ["fork"] * (not self.is_child)
+        rare = ["replace", "restore", "threads", "race"] + ["compile_pragma"] * self.leads + ["fork"] * (not self.is_child)
         names = self.dice.choices([*weights, *rare], [*weights.values(), *[0.2] * len(rare)], k=steps)
         for name in rare * (not self.is_child):
             names.insert(self.dice.randrange(steps), name)
@@ -341,6 +341,15 @@ class World:
         if self.dice.random() < 0.6:
             self.do_reset(pair)
             pair.compare(*reads)
+
+    def do_compile_pragma(self, _):
+        """Many PRAGMAs take effect even if they never run, but only on the leader and for texts that it has yet to compile."""
+        for form in "EXPLAIN PRAGMA {}", "PRAGMA {} wrong", "PRAGMA {}; SELECT 1":
+            pair = Pair(self, self.dice)
+            pair.history.append(sql := form.format(self.dice.choice(random_reads.PRAGMAS[:3])))
+            self.earn_credits()
+            pair.compare(("SELECT * FROM own", ()), (sql, ()), ("SELECT item.id, 'a' LIKE 'A' FROM item", ()))
+            pair.call("close")
 
     def do_reset(self, pair):
         pair.call("reset")

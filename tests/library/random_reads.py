@@ -53,6 +53,7 @@ LEAST_ARGUMENTS = {"date": 1, "time": 1, "datetime": 1, "julianday": 1, "unixepo
 # A node answers in parts of this many bytes.
 PART = 64 << 10
 
+# The first three change the answer of a plain query.
 PRAGMAS = [
     "case_sensitive_like = ON",
     "reverse_unordered_selects = ON",
