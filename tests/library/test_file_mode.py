@@ -261,7 +261,7 @@ def test_a_read_that_hangs_delays_neither_heartbeats_nor_other_databases(tmp_pat
                 elif case == "own write":
                     write(node.open_db().exec, 300)
                 else:
-                    with closing(cluster.connect(timeout=60)) as client:
+                    with closing(cluster.connect(timeout=60, check_same_thread=False)) as client:
                         write(client.execute, 600)
             assert cluster.status(node)["term"] == term
         assert node.open_db().query("SELECT count(*) AS n FROM t") == [{"n": 4 * 256 + 12}]

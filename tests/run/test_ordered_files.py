@@ -57,7 +57,9 @@ def test_a_restore_brings_back_no_name_whose_bytes_were_overwritten(hosts, tmp_p
     execute(PROGRAM, "backup", host.dir, store)
     host.attach("sh", "-ec", "mv a c; mv b d; printf n 1<> c; printf er >> d; sync .")
     execute(PROGRAM, "backup", host.dir, store, "--database", "dqlitepy-files")
-    rebuilt = active(start(hosts(1)[1], "--mount", "--restore-from", store))
+    rebuilt = start(hosts(1)[1], "--mount", "--restore-from", store)
+    assert rebuilt.wait_for_exit() == 78 and re.findall(r'the file "(.*?)" is missing', rebuilt.log()) == ["a"]
+    active(start(rebuilt, "--mount", "--restore-from", store))
     assert {name: (rebuilt.folder / name).read_text() for name in tree(rebuilt.folder)} == {"b": "old", "c": "nld", "d": "older"}
 
 
