@@ -133,7 +133,14 @@ def test_a_write_on_a_follower_takes_two_requests_whatever_it_reads(scene):
 def test_bounded_reads_continue_on_a_host_that_is_cut_off(scene):
     far = scene.program(scene.follower, DQLITEPY_READ_MODE="bounded:600000")
     far.sql("INSERT INTO t VALUES (1)")
-    assert far.sql("SELECT max(rowid) FROM t") == [[101]]
+
+    def reads_locally():
+        with scene.counting() as counts:
+            assert far.sql("SELECT max(rowid) FROM t") == [[101]]
+        return not counts[VERSION] and not counts[FETCH]
+
+    # After an answer of the leader, the copy must first learn that it is as new.
+    wait_until(reads_locally)
     strict = scene.program(scene.follower, DQLITEPY_READ_MODE="bounded:1")
     strict.sql("SELECT max(rowid) FROM t")
     scene.net.unplug(scene.follower.number)
