@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import re
 import shlex
@@ -9,8 +10,9 @@ import shutil
 import socket
 from pathlib import Path
 
+import libdqlitepy
 import pytest
-from stores import Folder, fails, ok, sql
+from stores import Folder, Follower, fails, ok, sql, write_and_wait
 from support import host_and_port, wait_until
 from support.harness import Cluster
 from support.program import all_vote, run, servers, status
@@ -56,6 +58,46 @@ def test_writes_that_only_the_store_has_come_back(folder: Folder, tmp_path: Path
         assert sql(cluster, "SELECT count(*) FROM t") == "10"
         assert old not in str(json.loads(run(*check).stdout)["warnings"])
         wait_until(lambda: "earlier cluster" not in run("status", survivor.address).stderr, 30, "the end of the warning")
+
+
+def term_of(cluster: Cluster) -> int:
+    with libdqlitepy.Client(cluster.addresses) as client:
+        return client.status(client.leader())["term"]
+
+
+def copy_and_restart(cluster: Cluster, copies: dict[Path, Path]) -> None:
+    for member in cluster.nodes:
+        member.kill()
+    for source, target in copies.items():
+        shutil.rmtree(target, ignore_errors=True)
+        shutil.copytree(source, target)
+    for member in cluster.nodes:
+        member.serve()
+    wait_until(lambda: run(cluster.list, "app.db", "SELECT 1").returncode == 0, 60, cluster[1].log)
+
+
+def test_a_long_log_of_a_deposed_leader_does_not_hide_stored_writes(folder: Folder, tmp_path: Path) -> None:
+    """Setting the cluster back leaves a log whose last entries no later leader has, as a leader's that was cut off."""
+    deposed, single = tmp_path / "deposed", tmp_path / "single"
+    with servers(tmp_path, 3) as cluster:
+        sql(cluster, "CREATE TABLE t(a)")
+        saved = {member.dir: tmp_path / f"saved{member.number}" for member in cluster.nodes}
+        copy_and_restart(cluster, saved)
+        sql(cluster, "INSERT INTO t VALUES ('void');" * 100)
+        term, leader = term_of(cluster), status(cluster)["leader"]
+        [survivor] = [member for member in cluster.nodes if member.address == leader]
+        copy_and_restart(cluster, {survivor.dir: deposed} | {copy: own for own, copy in saved.items()})
+        heirs = itertools.cycle(cluster.addresses)
+        with Follower(cluster, folder):
+            write_and_wait(cluster, folder, 1)
+            wait_until(lambda: run("transfer", "--yes", cluster.list, next(heirs)) and term_of(cluster) > term, 60)
+            write_and_wait(cluster, folder, 2, "INSERT INTO t VALUES ('stored')")
+        ok("backup", cluster.list, single)
+        for member in cluster.nodes:
+            member.kill()
+        for store in folder.name, single:
+            assert json.loads(ok("recover", deposed, "--dry-run", "--json", "--backup", store))["backup_is_newer"] is True
+            assert "is from a later leader" in ok("recover", deposed, "--dry-run", "--backup", store)
 
 
 def test_an_expired_certificate_is_no_damage_of_the_log(node: Cluster, tmp_path: Path) -> None:

@@ -215,7 +215,7 @@ def delete_files(top: Path) -> None:
         path.unlink()
 
 
-@pytest.mark.parametrize("evidence", ["stored", "*.end"])
+@pytest.mark.parametrize("evidence", ["*.stored", "*.end"])
 @pytest.mark.parametrize("lose", [shutil.rmtree, delete_files])
 def test_a_store_that_has_lost_one_database_gives_no_service_without_it(node: Cluster, folder: Folder, lose, evidence) -> None:
     """A killed backup leaves no note of a history's end, and 0.9 leaves only that."""
@@ -243,7 +243,47 @@ def test_a_store_that_has_lost_one_database_gives_no_service_without_it(node: Cl
         assert sql(new, ROWS) == "row"
 
 
-@pytest.mark.parametrize("evidence", ["stored", "*.end"])
+@pytest.mark.parametrize(("evidence", "is_in_lineage"), [("*.stored", True), ("*.end", True), ("*.stored", False)])
+def test_another_clusters_backups_do_not_hide_the_loss_of_the_owners(
+    node: Cluster, folder: Folder, evidence, is_in_lineage
+) -> None:
+    def add_other(cluster: Cluster, value: str) -> None:
+        ok("--create", cluster.list, "other.db", f"CREATE TABLE IF NOT EXISTS t(a); INSERT INTO t VALUES ('{value}')")
+
+    add(node, "row")
+    if is_in_lineage:
+        add_other(node, "old")
+    ok("backup", node.list, folder.name)
+    former = owner(folder)
+    if not is_in_lineage:
+        with new_cluster("passed") as passed:
+            add_other(passed, "old")
+            ok("backup", passed.list, folder.name, "--take-over")
+    holder = owner(folder)
+    with new_cluster("new") as new:
+        ok("restore", new.list, folder.name, "--from-cluster", former, "--yes")
+        add_other(new, "new")
+        ok("backup", new.list, folder.name, "--take-over")
+    last = owner(folder)
+    for history in (folder.root / "v2/other.db").glob(f"*{last}*"):
+        shutil.rmtree(history)
+    notes = list((folder.root / "notes/v2/other.db").glob(f"*{last}*"))
+    for note in notes:
+        if not note.match(evidence):
+            note.unlink()
+    refusal = f"has lost the backups of other.db that the cluster {last} has made"
+    restore = ("restore", node.list, folder.name, "--dry-run")
+    assert refusal in fails(*restore)
+    assert refusal in fails(*restore, "--database", "other.db")
+    assert refusal in refused_start("third", "--restore-from", folder.name)
+    ok(*restore, "--database", "app.db")
+    assert query_backup(folder, ROWS, "--database", "other.db", "--from-cluster", holder) == ["old"]
+    for note in notes:
+        note.unlink(missing_ok=True)
+    ok(*restore)
+
+
+@pytest.mark.parametrize("evidence", ["*.stored", "*.end"])
 @pytest.mark.parametrize("follows", [False, True])
 def test_a_restore_expects_no_database_that_the_cluster_lacked_too(node: Cluster, folder: Folder, follows, evidence) -> None:
     add(node, "row")

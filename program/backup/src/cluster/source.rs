@@ -52,6 +52,12 @@ impl Survey {
         self.databases.iter().flat_map(BTreeMap::values).any(Listed::has_tables)
     }
 
+    /// Returns a log index after which no entry has changed a database with tables.
+    pub fn last_write(&self) -> Option<u64> {
+        let listed = self.databases.as_ref()?.values().filter(|it| it.has_tables());
+        listed.map(|it| it.version).max()
+    }
+
     /// Whether the database is certainly the same as after the log entry `index`.
     pub fn shows_no_change(&self, database: &str, index: u64) -> bool {
         let (Some(applied), Some(listed)) = (self.index, self.find(database)) else {

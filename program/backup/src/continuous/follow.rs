@@ -103,6 +103,8 @@ pub struct Supervisor {
     followed: BTreeMap<String, Followed>,
     /// Whether the cluster may write to the store, and when that was last checked.
     verdict: Option<(Verdict, Moment)>,
+    /// The first survey of the present leader's term, from which the heartbeats are made.
+    first_survey: Option<Survey>,
     /// The last check of the store has failed.
     is_store_failing: bool,
     /// The store was searched for databases that were deleted while no backup ran.
@@ -158,6 +160,7 @@ impl Supervisor {
             pools,
             followed: BTreeMap::new(),
             verdict: None,
+            first_survey: None,
             is_store_failing: false,
             has_searched: false,
             single_backup: None,
@@ -336,9 +339,14 @@ impl Supervisor {
             self.forget_followers();
             self.verdict = None;
         }
+        let is_former =
+            |it: &mut Survey| (it.cluster, it.term, &it.leader) != (survey.cluster, survey.term, &survey.leader);
+        // A recovery needs the new term in the store as early as that term's writes.
+        let has_new_leader = self.first_survey.take_if(is_former).is_some();
+        self.first_survey.get_or_insert_with(|| survey.clone());
         let is_due = self.verdict.as_ref().is_none_or(|(verdict, checked)| {
             let is_starting = verdict.standing == Standing::Waiting || (verdict.may_write() && !self.has_searched);
-            is_starting || checked.elapsed() >= RENEW_EVERY
+            is_starting || has_new_leader || checked.elapsed() >= RENEW_EVERY
         });
         is_due.then(|| {
             let job = Arc::clone(&self.job);
@@ -357,7 +365,9 @@ impl Supervisor {
             }
             self.verdict = Some((verdict, Moment::now()));
             if may_write {
-                write_heartbeat(&*job.target.store, writer, survey, self.coverage())?;
+                let coverage = self.coverage();
+                let first = self.first_survey.as_ref().unwrap_or(survey);
+                write_heartbeat(&*job.target.store, writer, first, coverage)?;
                 self.search_store(survey, writer)?;
             }
             Ok(())

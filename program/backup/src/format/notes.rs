@@ -1,11 +1,11 @@
 //! Empty files beside a database's histories, whose names tell what the histories themselves cannot.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dqlitepy_base::failure::Result;
 
-use super::names::{Format, HistoryId, database_folder};
+use super::names::{ClusterId, Format, HistoryId, database_folder};
 use crate::clock::Time;
 use crate::store::Store;
 
@@ -33,8 +33,8 @@ pub enum Note {
     Cycles(HistoryId),
     /// The database had no tables when it got its path, so it needs no history.
     Empty,
-    /// The store has had a full copy of the database since its last deletion. It reveals the loss of all histories.
-    Stored,
+    /// The cluster has stored a full copy since the database's last deletion. The note reveals the loss of that cluster's histories.
+    Stored(ClusterId),
     /// A backup has recorded a deletion of the database, so its histories may be removed on purpose.
     Deleted,
 }
@@ -50,7 +50,7 @@ impl Note {
             Self::Kept(id) => format!("{}.kept", id.name()),
             Self::Cycles(id) => format!("{}.cycles", id.name()),
             Self::Empty => "empty".to_owned(),
-            Self::Stored => "stored".to_owned(),
+            Self::Stored(cluster) => format!("{cluster}.stored"),
             Self::Deleted => "deleted".to_owned(),
         };
         format!("{}/{name}", folder(database))
@@ -59,9 +59,11 @@ impl Note {
     fn parse(name: &str) -> Option<Self> {
         match name {
             "empty" => return Some(Self::Empty),
-            "stored" => return Some(Self::Stored),
             "deleted" => return Some(Self::Deleted),
             _ => {}
+        }
+        if let Some(cluster) = name.strip_suffix(".stored") {
+            return ClusterId::parse(cluster).ok().map(Self::Stored);
         }
         if let Some(history) = name.strip_suffix(".kept") {
             return HistoryId::parse(Format::V2, history).map(Self::Kept);
@@ -90,7 +92,7 @@ pub struct Notes {
     pub kept: Vec<HistoryId>,
     pub cycles: Vec<HistoryId>,
     pub was_empty: bool,
-    is_stored: bool,
+    pub stored: Vec<ClusterId>,
     was_deleted: bool,
 }
 
@@ -103,7 +105,7 @@ impl Notes {
                 Some(Note::Kept(id)) => notes.kept.push(id),
                 Some(Note::Cycles(id)) => notes.cycles.push(id),
                 Some(Note::Empty) => notes.was_empty = true,
-                Some(Note::Stored) => notes.is_stored = true,
+                Some(Note::Stored(cluster)) => notes.stored.push(cluster),
                 Some(Note::Deleted) => notes.was_deleted = true,
                 None => {}
             }
@@ -111,8 +113,9 @@ impl Notes {
         Ok(notes)
     }
 
-    /// Returns true if the store should have a backup of the database. Before 0.10, only the end of a history left a note.
-    pub fn expect_backup(&self) -> bool {
-        self.is_stored || !(self.was_deleted || self.ends.is_empty())
+    /// Returns the clusters whose backups of the database the store should have. Before 0.10, only the end of a history left a note.
+    pub fn writers(&self) -> BTreeSet<ClusterId> {
+        let ended = self.ends.keys().filter(|_| !self.was_deleted).map(|id| id.cluster);
+        ended.chain(self.stored.iter().copied()).collect()
     }
 }

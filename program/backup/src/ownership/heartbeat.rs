@@ -38,6 +38,7 @@ fn single_backup_path(cluster: ClusterId) -> String {
 fn write_sign(store: &dyn Store, path: &str, survey: &Survey, mut content: Value) -> Result<()> {
     let now = Moment::now();
     (content["member"], content["term"]) = (survey.leader.as_str().into(), survey.term.into());
+    content["written"] = survey.last_write().into();
     (content["renewed"], content["uptime"]) = (now.wall.0.into(), now.steady.into());
     store.write(path, content.to_string().as_bytes())
 }
@@ -48,7 +49,7 @@ fn read_sign(store: &dyn Store, path: &str) -> Option<(Time, String)> {
     Some((Time(sign["renewed"].as_u64()?), sign["member"].as_str()?.to_owned()))
 }
 
-/// Tells other clusters that this one is alive.
+/// Tells other clusters that this one is alive. `survey` may be any of the leader's term; the first one helps `last_write_of` most.
 pub fn write_heartbeat(
     store: &dyn Store,
     cluster: ClusterId,
@@ -108,6 +109,17 @@ pub(crate) fn signers(store: &dyn Store, cluster: ClusterId) -> Result<Vec<(Stri
         );
     }
     Ok(signers)
+}
+
+/// Returns a log index that no write of `term` or an earlier term exceeds, if a backup has seen a later leader. A log whose last
+/// entry has that term can continue beyond the index, but only with entries that were never committed or have changed no table.
+pub fn last_write_of(store: &dyn Store, cluster: ClusterId, term: u64) -> Result<Option<u64>> {
+    let mut bounds = Vec::new();
+    for path in [heartbeat_path(cluster), single_backup_path(cluster)] {
+        let sign = read_json(store, &path)?.unwrap_or_default();
+        bounds.extend(sign["written"].as_u64().filter(|_| sign["term"].as_u64() > Some(term)));
+    }
+    Ok(bounds.into_iter().min())
 }
 
 pub(super) fn forget_signs(store: &dyn Store, cluster: ClusterId) -> Result<()> {

@@ -10,6 +10,7 @@ use super::readable;
 use crate::archive::catalog::{Catalog, Found, PRECISION, databases, history_ids};
 use crate::archive::digest;
 use crate::archive::history::{History, State};
+use crate::archive::losses::require_last_writers;
 use crate::archive::rebuild::Chain;
 use crate::archive::scope::Scope;
 use crate::clock::{Time, describe};
@@ -201,6 +202,7 @@ impl Plan {
         {
             *catalog = Catalog::load(store, &catalog.database, &succession, Scope::All)?;
         }
+        require_last_writers(store, &owners, &succession, wanted, &catalogs, time)?;
         Catalog::require(store, named, &catalogs)?;
         plan.digest = time.is_none().then(|| digest::of_catalogs(&catalogs));
         let catalogs = readable::narrow(store, keys, &succession, time, catalogs)?;

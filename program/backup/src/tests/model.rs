@@ -449,8 +449,8 @@ impl Model {
             );
         }
         for (site, path) in self.world.state().deleted.drain(..) {
-            // This note describes a database, and belongs to no cluster.
-            if path.starts_with("notes/") && path.ends_with("/stored") {
+            // The deletion of a database removes this note of every cluster.
+            if path.starts_with("notes/") && path.ends_with(".stored") {
                 continue;
             }
             let is_of_production = self.production.iter().any(|id| path.contains(&id.to_string()));

@@ -125,7 +125,8 @@ fn free_purged(store: &dyn Store, succession: &Succession, oldest: &History) -> 
         ids.sort_by_key(|id| newest.newest().is_some_and(|found| found.history.id == *id));
         ids.iter()
             .try_for_each(|id| delete(store, database, *id, &newest.notes))?;
-        for note in [Note::Empty, Note::Stored, Note::Deleted] {
+        let stored = newest.notes.stored.iter().copied().map(Note::Stored);
+        for note in stored.chain([Note::Empty, Note::Deleted]) {
             store.delete(&note.path(database))?;
         }
         count += ids.len();

@@ -234,7 +234,9 @@ fn has_unrecorded_deletion(
 /// Lets the operator remove the histories of a deleted database. After a failure, a restore asks to remove the notes too.
 pub(super) fn note_deletion(target: &Target, database: &str) {
     let _ = Note::Deleted.write(&*target.store, database);
-    let _ = target.store.delete(&Note::Stored.path(database));
+    for cluster in Notes::load(&*target.store, database).unwrap_or_default().stored {
+        let _ = target.store.delete(&Note::Stored(cluster).path(database));
+    }
 }
 
 /// Returns the step that stores a reading. The encoder fills in the fields that describe the file.
@@ -304,7 +306,7 @@ impl Writer {
         }
         let last = encoder.finish(database, id, step(0, Kind::Full, &reading, hashes.checksum()))?;
         // A store may forbid replacing and deleting files. After another failure, the next full copy tries again.
-        let _ = Note::Stored.write(&*target.store, database);
+        let _ = Note::Stored(id.cluster).write(&*target.store, database);
         if target.store.read(CREATED).is_ok_and(|mark| mark.is_some()) {
             let _ = target.store.delete(CREATED);
         }

@@ -2,6 +2,7 @@
 
 use dqlitepy_backup::archive::digest;
 use dqlitepy_backup::format::names::ClusterId;
+use dqlitepy_backup::ownership::heartbeat::last_write_of;
 use dqlitepy_backup::ownership::owners::Owners;
 use dqlitepy_backup::ownership::roster;
 use dqlitepy_backup::store;
@@ -18,8 +19,10 @@ pub(super) enum Stored {
     Empty,
     /// Holds the time of the newest stored state, and the command that restores it.
     Newer(String, String),
-    /// The same for a log that reaches the stored index. That proves nothing: a deposed leader or a diverged copy has other
-    /// entries there, and backups record no terms.
+    /// The same for a log that reaches the stored index, although a later leader has replaced its last entries or followed them.
+    Overtaken(String, String),
+    /// The same for another log that reaches the stored index. That proves nothing: a copy of a directory can have other entries
+    /// there, and the store may lack the last leader's term.
     Undecided(String, String),
 }
 
@@ -47,9 +50,11 @@ impl Stored {
             quoted(&base.path),
             quoted(store.name())
         );
-        Ok(match newest.index {
-            // The highest value stands for a state without an index.
-            Some(index) if index > base.last_index && index != u64::MAX => Self::Newer(time.to_string(), command),
+        let last_write = last_write_of(&*store, cluster, base.last_term)?;
+        // The highest value stands for a state without an index.
+        Ok(match newest.index.filter(|index| *index != u64::MAX) {
+            Some(index) if index > base.last_index => Self::Newer(time.to_string(), command),
+            Some(index) if last_write.is_some_and(|last| index >= last) => Self::Overtaken(time.to_string(), command),
             _ => Self::Undecided(time.to_string(), command),
         })
     }
@@ -58,7 +63,7 @@ impl Stored {
         match self {
             Self::Unknown | Self::Unreadable(_) | Self::Undecided(..) => None,
             Self::Empty => Some(false),
-            Self::Newer(..) => Some(true),
+            Self::Newer(..) | Self::Overtaken(..) => Some(true),
         }
     }
 
@@ -75,6 +80,9 @@ impl Stored {
             Self::Empty => "The backup has no database of this cluster.".to_owned(),
             Self::Undecided(time, _) => format!(
                 "The backup has writes up to {time}. This log may still lack some, if its node was cut off from the others before then."
+            ),
+            Self::Overtaken(time, _) => format!(
+                "The backup is from a later leader than this log, so only the backup can have all writes up to {time}. Restore it after the recovery, before any user writes."
             ),
             Self::Newer(time, _) => format!(
                 "The backup is newer than this log: it has writes up to {time}. Restore it after the recovery, before any user writes."
@@ -94,7 +102,7 @@ impl Stored {
             Self::Undecided(time, command) => format!(
                 "Before users write, check that the data has the last writes up to {time}. Only if it lacks them, run:\n  {command}\n"
             ),
-            Self::Newer(_, command) => {
+            Self::Newer(_, command) | Self::Overtaken(_, command) => {
                 format!("Keep the users away until you have restored the backup's newer writes:\n  {command}\n")
             }
         }
