@@ -40,7 +40,7 @@ fn is_unused(store: &dyn Store, own: Option<ClusterId>) -> Result<bool> {
     }
     // A claim changes this file last, so reading it first cannot show a claim whose owner is still unknown here.
     let read = |path| read_json(store, path).map(Option::<Value>::unwrap_or_default);
-    let changed = read(CHANGED)?;
+    let changed = read(CHANGED);
     // A member that has found the store unused may have claimed it already, and writes its first heartbeat later.
     let owner = Owners::load(store)?.current();
     if own.and_then(ClusterId::known) == Some(owner) {
@@ -51,8 +51,8 @@ fn is_unused(store: &dyn Store, own: Option<ClusterId>) -> Result<bool> {
     if !signers.is_empty() && signers.iter().all(|(_, term)| term.is_some()) {
         return Ok(true);
     }
-    // Otherwise no cluster may have claimed the store since.
-    Ok(read(CREATED)? == changed)
+    // Otherwise no cluster may have claimed the store since. Only this case needs the right to read that file.
+    Ok(read(CREATED)? == changed?)
 }
 
 /// Fails unless the store has a backup, or has had none since it was created. An owner does not suffice, because its histories
