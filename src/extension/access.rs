@@ -10,7 +10,7 @@ use super::directory;
 use super::handover::Handover;
 use crate::client::Connector;
 use crate::db::polled_interrupts::wait_in_steps;
-use crate::error::{Error, Kind, Result};
+use crate::error::{Detail, Error, Kind, Result};
 use crate::fork::PerProcess;
 use crate::node::{Goal, Keeper, Place, holder};
 use crate::settings::{Cluster, Role};
@@ -115,7 +115,7 @@ impl Access {
             error.kind(),
             Kind::NoLeader | Kind::Timeout | Kind::Unknown | Kind::TransactionLost
         );
-        let dir = self.cluster.dir().filter(|_| is_unanswered);
+        let dir = (self.cluster.dir()).filter(|_| is_unanswered && error.detail() != Detail::OwnNodeAnswered);
         let obstacle = || self.obstacle.get().map(|obstacle| obstacle.message().to_owned());
         match dir.and_then(|dir| holder::describe(dir).or_else(obstacle)) {
             Some(cause) => error.with(cause),

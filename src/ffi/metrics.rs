@@ -60,7 +60,7 @@ pub unsafe extern "C" fn dqlitepy_metrics(format: c_int, text_out: *mut *mut c_c
                 ("engine", engine::version().to_string_lossy().into_owned()),
             ];
             families.gauge("dqlitepy_build_info", "The versions of what is inside.", labels, 1);
-            metrics::process().describe("dqlitepy", &[], families);
+            metrics::process().describe_process(families);
             count::<Node>(families);
             count::<Client>(families);
             count::<SharedSession>(families);

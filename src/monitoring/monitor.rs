@@ -93,6 +93,7 @@ pub(crate) struct Monitor {
     syncs: Histogram,
     lock_waits: Histogram,
     slow_statements: AtomicU64,
+    worker_reads: AtomicU64,
     /// Every caller holds the loop lock, so nobody waits for this one.
     ledger: Mutex<Ledger>,
     stops: [AtomicU64; CAUSES.len()],
@@ -114,6 +115,7 @@ impl Monitor {
             syncs: Histogram::default(),
             lock_waits: Histogram::default(),
             slow_statements: AtomicU64::new(0),
+            worker_reads: AtomicU64::new(0),
             ledger: Mutex::new(Ledger::new()),
             stops: Default::default(),
             started: Instant::now(),
@@ -243,6 +245,7 @@ impl Monitor {
             let key = (subject == Subject::Statement && is_masked).then(|| ledger.line_of(subject, &text));
             ledger.add(key.unwrap_or_default(), &totals);
             self.statements[0].add_several(totals.calls, totals.time);
+            self.worker_reads.fetch_add(totals.calls, Ordering::Relaxed);
         }
         true
     }
@@ -444,6 +447,12 @@ impl Monitor {
             "Statements that were logged as slow.",
             labels.to_vec(),
             self.slow_statements.load(Ordering::Relaxed),
+        );
+        into.counter(
+            "dqlitepy_node_worker_reads_total",
+            "Reads that the workers of this host answered in their own processes. They report them each second.",
+            labels.to_vec(),
+            self.worker_reads.load(Ordering::Relaxed),
         );
         for (cause, count) in CAUSES.into_iter().zip(&self.stops) {
             into.counter(

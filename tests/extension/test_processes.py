@@ -6,8 +6,10 @@ import subprocess
 import sys
 import tempfile
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from pathlib import Path
 
+import libdqlitepy
 import pytest
 import support
 from support.tools import need
@@ -107,3 +109,17 @@ def test_the_error_names_a_suspended_process_that_runs_the_node(tmp_path):
         os.waitpid(holder.process.pid, os.WUNTRACED)
         cause = run(marker(tmp_path / "app.db", timeout_ms=500, **settings), "SELECT * FROM t")
         assert f"process {holder.process.pid} " in cause and "is suspended" in cause and "dqlitepy run" in cause
+
+
+def test_the_error_does_not_name_a_process_whose_node_answers(tmp_path):
+    addresses = [support.free_address() for _ in range(2)]
+    settings = [{"address": it, "dir": f"data{at}", "cluster": ",".join(addresses)} for at, it in enumerate(addresses)]
+    paths = [marker(tmp_path / f"{at}.db", database="app.db", alias="yes", **it) for at, it in enumerate(settings)]
+    with Host(paths[0]) as holder, Host(paths[1]) as other, ThreadPoolExecutor() as pool:
+        list(pool.map(lambda host: host.sql("CREATE TABLE IF NOT EXISTS t(a)"), (holder, other)))
+        with closing(libdqlitepy.Client(addresses)) as client:
+            support.wait_until(lambda: [it.role for it in client.cluster()] == [libdqlitepy.VOTER] * 2, 60)
+        other.process.kill()
+        path = marker(paths[0], database="app.db", alias="yes", timeout_ms=1000, **settings[0])
+        cause = support.wait_until(lambda: "1 of 2 voters answered" in (text := run(path, "DELETE FROM t")) and text, 60)
+        assert "runs this host's node" not in cause

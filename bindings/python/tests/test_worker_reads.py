@@ -10,7 +10,8 @@ from pathlib import Path
 import pytest
 import support
 from support import free_address, wait_until
-from support.sharing import Interpreter
+from support.metrics import metric_values
+from support.sharing import Interpreter, Raised
 
 READS = 200
 READ = "c.execute('SELECT n FROM t WHERE id = 1').fetchone()[0]"
@@ -75,6 +76,43 @@ def test_a_read_sees_each_write_that_another_host_has_acknowledged(processes):
     worker.send(READ)
     os.kill(follower.pid, signal.SIGCONT)
     assert worker.receive() == 100
+
+
+def test_the_metrics_of_the_node_count_the_reads_of_all_workers(tmp_path, address):
+    name = "node_worker_reads_total"
+    with closing(Interpreter()) as origin:
+        runner, *workers = processes = [origin.fork() for _ in range(3)]
+        for process in processes:
+            process(f"c = db.open('app', dir={str(tmp_path)!r}, address={address!r}, autocommit=True)")
+        runner("c.executescript('CREATE TABLE t (id INTEGER PRIMARY KEY, n); INSERT INTO t VALUES (1, 0)')")
+        for process in processes:
+            process(f"sum({READ} for _ in range({READS}))")
+        own = [metric_values(it("db.metrics()"), "worker_reads_total")[0] for it in workers]
+        assert all(own)
+
+        def totals():
+            return [metric_values(it("c.host.metrics()"), name) for it in processes]
+
+        wait_until(lambda: totals() == [[sum(own)]] * 3, 30, totals)
+        assert [metric_values(it("db.metrics()"), name) for it in processes] == [[sum(own)], [], []]
+
+
+def test_an_error_names_the_process_of_the_node_only_if_that_node_has_not_answered(processes):
+    _, follower, worker = processes
+    worker("c = db.connect(node, autocommit=True, timeout=2)")
+    for other in follower.family[1:]:
+        if other not in (follower, worker):
+            other.kill()
+
+    def error():
+        with pytest.raises(Raised) as failure:
+            worker("c.execute('UPDATE t SET n = 1')")
+        return str(failure.value)
+
+    message = wait_until(lambda: "1 of 3 voters answered" in (text := error()) and text, 60, error)
+    assert "runs this host's node" not in message
+    follower.pause()
+    wait_until(lambda: f"process {follower.pid} " in error(), 60, error)
 
 
 ADDRESS = "192.0.2.1:9001"

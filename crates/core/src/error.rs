@@ -81,6 +81,8 @@ pub enum Detail {
     NeedsOperator,
     /// The leader has answered that it could not finish the statement.
     LeaderAnswered,
+    /// A search has found no leader, but this host's node has answered, so its process does not hang.
+    OwnNodeAnswered,
     /// The library has refused to repeat a statement, and its caller should not do so either.
     Stopped,
     /// Another node or socket has the data directory or the port.

@@ -158,7 +158,9 @@ impl SharedNode {
             self.failure().map_or(Ok(()), Err)?;
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
-                let reason = self.obstacle().unwrap_or_else(|| "it is still starting".to_owned());
+                let reason = self
+                    .obstacle(false)
+                    .unwrap_or_else(|| "it is still starting".to_owned());
                 return Err(Error::new(Kind::NoLeader, format!("not joined yet: {reason}")));
             }
             call.pause(left.min(5 * POLL))?;
@@ -368,13 +370,16 @@ impl Local for SharedNode {
         None
     }
 
-    fn obstacle(&self) -> Option<String> {
+    fn obstacle(&self, has_answered: bool) -> Option<String> {
         let dir = self.config.dir.clone();
         let failure = self
             .failure()
             .or_else(|| self.keeper.missing_members())
             .map(|error| format!("this host's node does not run: {error}"));
-        failure.or_else(|| self.disk.within(limits::QUICK, move || holder::describe(&dir))?)
+        if failure.is_some() || has_answered {
+            return failure;
+        }
+        self.disk.within(limits::QUICK, move || holder::describe(&dir))?
     }
 }
 

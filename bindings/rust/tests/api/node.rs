@@ -215,10 +215,11 @@ fn a_handle_that_does_not_run_its_shared_node_answers_reads_itself() -> TestResu
     connection.set_read_mode(ReadMode::Linearizable)?;
     connection.execute_batch("CREATE TABLE t (a); INSERT INTO t VALUES (1)")?;
     assert_eq!(content(&connection)?, "1");
-    let metrics = second.metrics(MetricsFormat::Prometheus)?;
     let is_counted = |line: &str| line.starts_with("dqlitepy_node_worker_reads_total") && line.ends_with(" 1");
-    assert!(metrics.lines().any(is_counted), "{metrics}");
-    Ok(())
+    eventually("the report of the read", || {
+        let metrics = first.metrics(MetricsFormat::Prometheus).ok()?;
+        metrics.lines().any(is_counted).then_some(())
+    })
 }
 
 #[test]

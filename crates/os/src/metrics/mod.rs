@@ -127,6 +127,9 @@ const COUNTS: [(&str, &str); 20] = [
     ),
 ];
 
+/// The counts from this one on are shown only for the process. Workers report their reads, so a node shows its host's total.
+const FIRST_OF_PROCESS: usize = Count::WorkerReads as usize;
+
 const ERRORS: [&str; Kind::ALL.len()] = [
     "invalid",
     "not_found",
@@ -272,7 +275,15 @@ impl Snapshot {
         }
     }
 
-    /// Adds the counters as metric samples to `into`, under names that begin with `prefix`.
+    /// Adds the process's totals as metric samples to `into`.
+    pub fn describe_process(&self, into: &mut Families) {
+        self.describe("dqlitepy", &[], into);
+        for ((family, help), number) in COUNTS.iter().zip(self.counts).skip(FIRST_OF_PROCESS) {
+            into.counter(&format!("dqlitepy_{family}"), help, Vec::new(), number);
+        }
+    }
+
+    /// Adds the counters that every scope has as metric samples to `into`, under names that begin with `prefix`.
     pub fn describe(&self, prefix: &str, labels: &[(&'static str, String)], into: &mut Families) {
         let name = |rest: &str| format!("{prefix}_{rest}");
         let mut labelled = |family: &str, help: &'static str, label: &'static str, value: &str, number: u64| {
@@ -286,7 +297,7 @@ impl Snapshot {
         for (kind, number) in ERRORS.iter().zip(self.errors) {
             labelled("errors_total", "Failures, by kind.", "kind", kind, number);
         }
-        for ((family, help), number) in COUNTS.iter().zip(self.counts) {
+        for ((family, help), number) in COUNTS.iter().zip(self.counts).take(FIRST_OF_PROCESS) {
             into.counter(&name(family), help, labels.to_vec(), number);
         }
         into.histogram(

@@ -23,7 +23,7 @@ use crate::client::leader::introduction::{Introduction, introduce};
 use crate::client::leader::read_index::{FindLeader, ReadIndex};
 use crate::client::leader::search::Search;
 use crate::client::leader::survey::{Report, Survey, survey};
-use crate::error::{Error, Kind, Result};
+use crate::error::{Detail, Error, Kind, Result};
 use crate::fork;
 use crate::limits;
 use crate::metrics::{Count, Metrics};
@@ -252,7 +252,8 @@ impl Connector {
     pub(crate) fn leader_for(&self, waiting: &WakeSlot, deadline: Instant) -> Result<(Conn, String)> {
         let found = match self.quickly(waiting, deadline)? {
             Some(found) => Ok(found),
-            None => Search::new(&self.inquirer(), self.candidates(), deadline).run(waiting),
+            None => Search::new(&self.inquirer(), self.candidates(), deadline)
+                .run(self.own_node().or(self.shared_node()), waiting),
         };
         let mut found = found.map(|found| self.known_successor(&found.address, waiting, deadline).unwrap_or(found));
         if let Ok(Found { address, roster, .. }) = &mut found {
@@ -267,7 +268,8 @@ impl Connector {
             .map(|Found { conn, address, .. }| (conn, address))
             .map_err(|error| {
                 let local = self.dialer.local.as_ref().filter(|_| error.kind() == Kind::NoLeader);
-                local.and_then(|it| it.obstacle()).into_iter().fold(error, Error::with)
+                let hint = local.and_then(|it| it.obstacle(error.detail() == Detail::OwnNodeAnswered));
+                hint.into_iter().fold(error, Error::with)
             })
     }
 

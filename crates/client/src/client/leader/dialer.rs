@@ -42,8 +42,8 @@ pub trait Local: Send + Sync {
     fn cluster_id(&self) -> Option<ClusterId>;
     /// Returns the node's `ReadIndex`, which tracks the freshness of its replica, or None if the node has stopped.
     fn read_index(&self) -> Option<Arc<ReadIndex>>;
-    /// Returns a hint for the error of a search that has found no leader.
-    fn obstacle(&self) -> Option<String> {
+    /// Returns a hint for the error of a search that has found no leader. `has_answered` says whether this node has answered it.
+    fn obstacle(&self, _has_answered: bool) -> Option<String> {
         None
     }
 }

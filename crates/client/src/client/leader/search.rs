@@ -111,7 +111,8 @@ impl<'a> Search<'a> {
         search
     }
 
-    pub(crate) fn run(mut self, waiting: &WakeSlot) -> Result<Found> {
+    /// `own` is the address of this host's node.
+    pub(crate) fn run(mut self, own: Option<&str>, waiting: &WakeSlot) -> Result<Found> {
         waiting.watch(Box::new(SearchWaker {
             search: Arc::downgrade(&self.over),
             news: self.reply.clone(),
@@ -119,7 +120,12 @@ impl<'a> Search<'a> {
         loop {
             self.ask_those_due();
             let Some(wait) = self.wait() else {
-                return Err(self.no_leader(Kind::NoLeader));
+                let error = self.no_leader(Kind::NoLeader);
+                let has_answered = |it: &Candidate| it.answered && own == Some(&it.address);
+                return Err(match self.candidates.iter().any(has_answered) {
+                    true => error.with_detail(Detail::OwnNodeAnswered),
+                    false => error,
+                });
             };
             let reply = match self.replies.recv_timeout(wait) {
                 Ok(News::Reply(reply)) => *reply,
