@@ -218,8 +218,8 @@ unsafe extern "C" fn glue_monitor_encode_totals(node: Node, room: *mut u8, size:
 /// Adds the entries of a REPORT to the totals. False: they are malformed.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_monitor_add_report(node: Node, entries: *const u8, size: usize) -> bool {
-    // SAFETY: the glue passes `size` bytes of its request.
     with(node, |monitor| {
+        // SAFETY: the glue passes `size` bytes of its request.
         monitor.add_report(unsafe { slice::from_raw_parts(entries, size) })
     })
 }

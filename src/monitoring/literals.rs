@@ -70,7 +70,7 @@ pub(super) fn mask(sql: &[u8], is_cut: bool, look_up: Option<LookUp<'_>>, out: &
         match class {
             Class::String | Class::Blob | Class::Number => out.push('?'),
             Class::Word | Class::Quoted if is_default(before, text) || arguments.has_string(before[1], text) => {
-                out.push('?')
+                out.push('?');
             }
             Class::Quoted if !is_name() => out.push('?'),
             Class::Blank => push(out, ' '),
