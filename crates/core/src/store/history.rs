@@ -37,6 +37,8 @@ const SHRUNK_BY: u32 = 4096;
 
 /// How many page changes a record without versions keeps.
 const MOST_NOTED: usize = 2 * MOST_LISTED;
+/// The same for all such records together (8 MiB).
+const MOST_NOTED_IN_ALL: usize = 1 << 19;
 
 /// The change that one log entry made to a database.
 pub(super) struct Step {
@@ -121,20 +123,28 @@ impl Record {
         self.noted_after(index).any(|number| numbers.contains(&number))
     }
 
-    /// Adds a step to a record without versions. Returns false for other records.
-    fn note(&mut self, step: &Step) -> bool {
-        let Some(noted) = &mut self.noted else { return false };
+    /// Adds a step to a record without versions. Returns by how many page changes its room has grown, or None for other records.
+    fn note(&mut self, step: &Step) -> Option<usize> {
+        let noted = self.noted.as_mut()?;
+        let room = noted.capacity();
         let Some(numbers) = &step.numbers else {
             noted.clear();
             self.oldest = step.index;
-            return true;
+            return Some(0);
         };
         let surplus = (noted.len() + numbers.len()).saturating_sub(tunable(MOST_NOTED));
         if let Some((index, _)) = noted.drain(..surplus.min(noted.len())).next_back() {
             self.oldest = self.oldest.max(index);
         }
         noted.extend(numbers.iter().map(|number| (step.index, *number)));
-        true
+        Some(noted.capacity() - room)
+    }
+
+    /// Empties a record without versions. Only the workers that have missed a change lose their pages.
+    fn drop_noted(&mut self) {
+        if !self.keeps_versions() {
+            (self.oldest, self.noted) = (self.last_change(), Some(VecDeque::new()));
+        }
     }
 
     /// Returns the numbers of the pages that were overwritten or truncated after the log index `since`, in ascending order.
@@ -175,6 +185,8 @@ pub(super) struct History {
     /// The total memory, in pages, that is used to keep earlier versions of the databases.
     pub(super) kept: usize,
     slots: usize,
+    /// The room for page changes that the records without versions have taken since all were emptied.
+    noted: usize,
 }
 
 impl History {
@@ -223,7 +235,12 @@ impl History {
     /// Records a change; `trim` has to follow. `allowance` is an additional cap in bytes. `has_readers` is true if a client may be
     /// reading the database.
     pub(super) fn add(&mut self, database: &Name, step: Step, allowance: Option<u64>, has_readers: bool) {
-        if self.records.get_mut(database).is_some_and(|record| record.note(&step)) {
+        if let Some(grown) = self.records.get_mut(database).and_then(|record| record.note(&step)) {
+            self.noted += grown;
+            if self.noted > tunable(MOST_NOTED_IN_ALL) {
+                self.noted = 0;
+                self.records.values_mut().for_each(Record::drop_noted);
+            }
             return;
         }
         self.allowed = allowance.map_or(usize::MAX, |bytes| bytes as usize / PAGE_SIZE);
@@ -438,6 +455,32 @@ mod tests {
             (lineage, last, true)
         );
         assert!(history.open(&name, last, false).keeps_versions());
+    }
+
+    #[test]
+    fn the_records_for_workers_share_one_limit() {
+        let mut history = History::default();
+        for index in 2..500 {
+            let name = Name::from(index.to_string().as_bytes());
+            history.open(&name, 1, false);
+            let step = Step {
+                index,
+                before: Tree::default(),
+                numbers: Some((1..=MOST_LISTED as u32).collect()),
+                cost: 0,
+                slots: 0,
+                time: Instant::now(),
+            };
+            history.add(&name, step, None, false);
+            assert_eq!(history.get(&name).unwrap().last_change(), index);
+            let room = history
+                .records
+                .values()
+                .flat_map(|it| &it.noted)
+                .map(VecDeque::capacity);
+            assert!(room.sum::<usize>() <= MOST_NOTED_IN_ALL);
+        }
+        assert_eq!((oldest(&history, b"2"), oldest(&history, b"499")), (2, 1));
     }
 
     #[test]
