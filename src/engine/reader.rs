@@ -21,7 +21,7 @@ use crate::statements::hash;
 use crate::statements::restriction::Restriction;
 
 /// The size of SQLite's own page cache in each reader, in KiB.
-pub(crate) const CACHE_KIB: usize = 256;
+const CACHE_KIB: usize = 256;
 /// The memory of a reader's compiled statements, in bytes. All are dropped when they exceed it.
 const KEPT_BYTES: usize = 512 << 10;
 const STEPS_BETWEEN_LOOKS: c_int = 100;
@@ -33,6 +33,8 @@ pub(crate) struct Reader {
     raw: NonNull<ffi::sqlite3>,
     kept: HashMap<Box<str>, (Statement, Masked)>,
     kept_bytes: usize,
+    /// The memory of the connection and its schema.
+    opened_bytes: usize,
 }
 
 // SAFETY: SQLite is built for threads, and each use of the connection or its statements needs `&mut self`.
@@ -56,7 +58,7 @@ impl Reader {
     /// Opens the database, and reads its schema and its statistics.
     pub(crate) fn open(pages: &mut dyn Pages) -> Option<Self> {
         let mut reader = None;
-        let is_ready = run(pages, || {
+        let ready = run(pages, || {
             let flags = ffi::SQLITE_OPEN_READONLY | ffi::SQLITE_OPEN_NOMUTEX | ffi::SQLITE_OPEN_EXRESCODE;
             let mut raw = ptr::null_mut();
             // SAFETY: the names are static, and `raw` is a place for the connection.
@@ -65,10 +67,19 @@ impl Reader {
                 raw: NonNull::new(raw)?,
                 kept: HashMap::new(),
                 kept_bytes: 0,
+                opened_bytes: 0,
             });
             (code == ffi::SQLITE_OK && opened.configure()).then_some(())
         });
-        is_ready.and(reader)
+        let (((), taken), mut reader) = ready.zip(reader)?;
+        // A schema consists of small blocks, to which the allocators add a half.
+        reader.opened_bytes = (taken + taken / 2) as usize;
+        Some(reader)
+    }
+
+    /// Returns the memory that the reader keeps between calls, with a full page cache.
+    pub(crate) fn bytes(&self) -> usize {
+        self.opened_bytes + self.kept_bytes + (CACHE_KIB << 10)
     }
 
     fn configure(&mut self) -> bool {
@@ -107,6 +118,7 @@ impl Reader {
             };
             Some(Answer { body, rows, statement })
         })
+        .map(|(answer, _)| answer)
     }
 
     #[cold]
@@ -179,14 +191,15 @@ impl Drop for Reader {
 }
 
 /// Runs `work` while SQLite reads `pages`. SQLite may continue after a failed read or allocation, so either voids the result.
-fn run<T>(pages: &mut dyn Pages, mut work: impl FnMut() -> Option<T>) -> Option<T> {
+/// Also returns the bytes that SQLite has allocated and not freed.
+fn run<T>(pages: &mut dyn Pages, mut work: impl FnMut() -> Option<T>) -> Option<(T, u64)> {
     // A node's extension may use a session within a statement, whose memory limit must stay.
     sqlite::make_ready().ok().filter(|()| !sqlite_heap::is_limited())?;
     let mut result = None;
     sqlite_heap::begin_statement(StatementMemory::new(0, 0, 0));
     let has_read_all = vfs::with(pages, || beside_host(&mut || result = work()));
-    let has_memory = sqlite_heap::end_statement().is_some_and(|it| !it.was_refused());
-    result.filter(|_| has_read_all && has_memory)
+    let memory = sqlite_heap::end_statement().filter(|it| has_read_all && !it.was_refused())?;
+    Some((result?, memory.taken()))
 }
 
 /// Calls `work` with the stack and the floating-point settings of a node's threads, unless no such stack is free.

@@ -79,7 +79,7 @@ impl Context {
         self.served >= self.capacity()
     }
 
-    /// Returns true if idle connections of the SQLite extension have to make room.
+    /// Returns true if idle connections of the SQLite extension and of detours have to make room.
     pub(super) fn is_crowded(&self) -> bool {
         self.served >= self.most - self.most / 4
     }

@@ -1,17 +1,18 @@
 """Followers answer linearizable reads under leases. The simulator checks the rules; these tests check the real connections."""
 
 import os
+import resource
 import subprocess
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
 import libdqlitepy
 import pytest
 from support import wait_until, wire
-from support.harness import SLOW_TIMERS
+from support.harness import FORCE, SLOW_TIMERS
 from support.metrics import metric_value
 from support.network import call_in
 from support.releases import EARLIER, needs_earlier
@@ -135,6 +136,51 @@ def test_a_session_that_only_reads_connects_for_detours_and_needs_no_connection(
             # On a busy machine the copy may refuse a read, which then needs a connection.
             assert (detours(5) == 0 and not on_leader()) or count("redirected") > redirected
 
+    call_in(four.net.name(near.number), on_the_host)
+
+
+def test_detours_neither_take_other_clients_places_nor_change_a_result(distant):
+    four, places = distant(4, options={**SLOW_TIMERS, "voters": 3}), 40
+    resource.prlimit(four[1].spawn().process.pid, resource.RLIMIT_NOFILE, (4 * places, 4 * places))
+    four[1].worker.ok("set_option", option="bootstrap", value=FORCE)
+    four[1].worker.send("start").ok(60)
+    leader, *_, near = with_table(four)
+    four.net.shape(2, 3, rtt=80)
+
+    def detours():
+        return metric_value(libdqlitepy.metrics(), "detoured_reads_total")
+
+    def take_detours(db):
+        before = detours()
+        wait_until(lambda: [db.execute("SELECT a FROM t").fetchall() for _ in range(20)] and detours() > before, 20)
+
+    def on_the_host():
+        keys = {"cluster": four.list, "local_node": near.address, "require_tls": "no", "timeout": 60}
+        with ExitStack() as stack:
+            client = stack.enter_context(libdqlitepy.Client(four.addresses))
+            reader, writer, other = (stack.enter_context(closing(libdqlitepy.open("test.db", **keys))) for _ in range(3))
+
+            def on_leader():
+                return sum((it.member, it.pid) == (leader.address, os.getpid()) for it in client.sessions().sessions)
+
+            with reads_beside_writer(leader, None):
+                for db in reader, writer, other:
+                    take_detours(db)
+                # Only the connection to the leader compiles this.
+                other.describe("PRAGMA case_sensitive_like = ON")
+                before = detours()
+                assert {other.execute("SELECT 'a' LIKE 'A' FROM t").fetchall()[0] for _ in range(30)} == {(1,)}
+                assert detours() == before
+            writer.executescript("CREATE TEMP TABLE own(a)")
+            assert on_leader() == 3
+            for _ in range(places * 3 // 4 + 1):
+                stack.enter_context(connect(leader).open())
+            # On a busy machine the copy may refuse a read, which then needs an ordinary connection.
+            wait_until(lambda: on_leader() == 2 or metric_value(libdqlitepy.metrics(), "redirected_reads_total") > redirected, 20)
+            assert reader.execute("SELECT count(*) FROM t").fetchall() == [(1,)]
+            assert writer.execute("SELECT count(*) FROM own").fetchall() == [(0,)]
+
+    redirected = metric_value(libdqlitepy.metrics(), "redirected_reads_total")
     call_in(four.net.name(near.number), on_the_host)
 
 

@@ -253,7 +253,9 @@ class World:
 
     def play(self, steps):
         weights = {"read": 60, "rows": 6, "schema": 2, "own_write": 3, "transaction": 1, "state": 2, "reopen": 3, "reset": 1}
-        rare = ["replace", "restore", "threads", "race"] + ["compile_pragma"] * self.leads + ["fork"] * (not self.is_child)
+        rare = (
+            ["replace", "restore", "edit", "threads", "race"] + ["compile_pragma"] * self.leads + ["fork"] * (not self.is_child)
+        )
         names = self.dice.choices([*weights, *rare], [*weights.values(), *[0.2] * len(rare)], k=steps)
         for name in rare * (not self.is_child):
             names.insert(self.dice.randrange(steps), name)
@@ -310,6 +312,20 @@ class World:
             self.host(f"writers[{pair.name!r}].restore({self.new_file(pair.name)!r}, replace=True)")
 
         self.around(pair, restore)
+
+    def do_edit(self, _):
+        """Only new connections have to see a schema that was edited without its cookie. A small one lies in the first page."""
+        keys = self.keys(0) | OPTIONS
+        with closing(libdqlitepy.open("edited.db", **keys)) as writer:
+            writer.executescript("DROP TABLE IF EXISTS first; DROP TABLE IF EXISTS edited")
+            writer.executescript(f"CREATE TABLE first(a /* {'x' * self.dice.choice([0, 3900])} */); CREATE TABLE edited(a)")
+            writer.execute("INSERT INTO edited VALUES (1)")
+            for default in self.dice.sample(range(100), 3):
+                edit = f"UPDATE sqlite_schema SET sql = 'CREATE TABLE edited(a, b DEFAULT {default})' WHERE name = 'edited'"
+                writer.executescript(f"PRAGMA writable_schema = ON; {edit}; PRAGMA writable_schema = RESET")
+                self.earn_credits()
+                with closing(libdqlitepy.open("edited.db", **keys)) as reader:
+                    assert reader.execute("SELECT * FROM edited").fetchall() == [(1, default)]
 
     def do_own_write(self, pair):
         id, read = self.dice.randrange(1, 9), ("SELECT * FROM own", ())

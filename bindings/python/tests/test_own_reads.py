@@ -70,9 +70,7 @@ class Host:
         return self.node("total('node_served_requests')")
 
     def command(self, name, *arguments):
-        done = subprocess.run(
-            [PROGRAM, name, self.address, *arguments], capture_output=True, text=True, timeout=120, check=True
-        )
+        done = subprocess.run([PROGRAM, name, self.address, *arguments], capture_output=True, text=True, timeout=120, check=True)
         return done.stdout
 
     def lines(self):
@@ -207,6 +205,38 @@ def test_all_databases_share_one_cache_of_16_mib(host):
     assert host.worker("resident()") - before <= 16
 
 
+def add_wide_tables(host, name, count):
+    table = f"CREATE TABLE t%d ({', '.join(f'column_{at} TEXT DEFAULT {at}' for at in range(25))});"
+    host.node(f"connect({name!r}).executescript('BEGIN;' + ''.join({table!r} % at for at in range({count})) + 'COMMIT')")
+
+
+def test_the_schemas_and_the_compiled_statements_count_as_cache(host):
+    for number in range(16):
+        add_wide_tables(host, f"wide{number}", 40)
+    host.node("large = connect('large')")
+    host.fill("large", 3500, 3000)
+    host.worker("large, wide = connect('large'), [connect(f'wide{at}') for at in range(16)]")
+    host.worker("def read(it): [it.execute(f'SELECT * FROM t{at % 40} WHERE rowid = {at}').fetchall() for at in range(45)]")
+    # The node answers within a transaction, so that only the driver's own caches grow.
+    host.worker("for it in wide: it.execute('BEGIN'), read(it), it.execute('ROLLBACK')")
+    host.worker(READ_ALL)
+    before = host.worker("resident()")
+    host.worker(f"for it in wide: [one({BY_KEY!r}, 1) for _ in range(100)], read(it)")
+    host.worker(f"sum(one({BY_KEY!r}, 1 + at // 2, on=large) for at in range(7000))")
+    assert host.worker("total('worker_reads')") > 10_000
+    assert host.worker("resident()") - before <= 17  # both numbers are rounded
+
+
+def test_a_schema_that_takes_too_long_is_rarely_parsed(host):
+    add_wide_tables(host, "wide", 2500)
+    host.worker("wide = connect('wide')")
+    read = "counted(lambda: sum(one(f'SELECT count(*) FROM t{at % 500}', on=wide) for at in range(4000)))"
+    host.worker(read)
+    result, _, repeated = host.worker(read)
+    assert result == 0
+    assert repeated < 20
+
+
 def test_the_node_keeps_no_earlier_pages_for_workers(host):
     rewrite = "[c.execute('UPDATE t SET pad = randomblob(10000)') for _ in range(60)] and resident()"
     host.node(rewrite)
@@ -222,9 +252,7 @@ def test_statements_counts_the_reads_of_idle_and_of_ended_workers(host):
     host.node(f"one({sql!r})")
     wait_until(lambda: host.lines()[masked]["calls"] == 51, 30, host.lines)
 
-    script = (
-        f"import libdqlitepy; c = libdqlitepy.open('app', **{host.keys}); [c.execute({sql!r}).fetchall() for _ in range(9)]"
-    )
+    script = f"import libdqlitepy; c = libdqlitepy.open('app', **{host.keys}); [c.execute({sql!r}).fetchall() for _ in range(9)]"
     subprocess.run([sys.executable, "-c", script], timeout=120, check=True)
     wait_until(lambda: (host.lines()[masked]["calls"], host.lines()[masked]["rows"]) == (60, 180), 30, host.lines)
     assert "secret" not in str(host.lines())
@@ -267,6 +295,13 @@ def test_a_worker_follows_a_replaced_schema_and_new_statistics(host):
         host.node(f"c.executescript('DELETE FROM t; {rows}; ANALYZE')")
         assert host.node(f"one({first!r})") == expected
         assert host.worker(f"counted(lambda: one({first!r}))") == [expected, 1, 0]
+
+
+def test_a_new_connection_sees_a_schema_that_was_edited_without_its_cookie(host):
+    assert host.worker("counted(lambda: one('SELECT * FROM t'))") == [1, 1, 0]
+    edit = "UPDATE sqlite_schema SET sql = 'CREATE TABLE t (id INTEGER PRIMARY KEY, n, pad, more DEFAULT 7)'"
+    host.node(f"c.executescript({f'PRAGMA writable_schema = ON; {edit}; PRAGMA writable_schema = RESET'!r})")
+    assert host.worker("counted(lambda: connect().execute('SELECT * FROM t').fetchall()[0][-1])") == [7, 1, 0]
 
 
 def test_a_worker_that_takes_the_node_over_reads_from_it(host):

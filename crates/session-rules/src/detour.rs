@@ -19,8 +19,10 @@ const REMEMBERED_WAITS: u32 = 256;
 /// A statement that runs for longer gains little, and would load the leader.
 const SHORT: Duration = Duration::from_millis(5);
 const MOST_TEXTS: usize = 1024;
-/// A session connects to the leader after so many reads have missed a detour. Each failure doubles the number.
+/// A session connects to the leader after so many reads have missed a detour. Each attempt doubles the number.
 const LEAST_MISSED: u64 = 16;
+/// The doubling starts again after so many detours on one connection. A crowded leader closes connections sooner.
+const WORTH_CONNECTING: u64 = 1024;
 /// A leader that takes longer to accept a connection is too far away, or too busy.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_millis(100);
 
@@ -37,6 +39,8 @@ pub struct Detour {
     waits: u32,
     /// The number of reads that have missed a detour, because the session had no connection to the leader.
     missed: u64,
+    /// The number of detours since the session has connected for them.
+    taken: u64,
     /// The hashes of the statements that have waited, and then ended quickly.
     short: BTreeSet<u64>,
 }
@@ -85,6 +89,10 @@ impl Detour {
     pub fn note_answer(&mut self, time: Duration) {
         self.answers.rotate_right(1);
         self.answers[0] = time;
+        self.taken += 1;
+        if self.taken == WORTH_CONNECTING {
+            self.missed = 0;
+        }
     }
 
     /// Returns true if the leader should answer this statement, unless the copy is known to be current.
@@ -102,7 +110,10 @@ impl Detour {
 
     /// Starts again, because the earlier proofs were judged without this connection's round trip.
     pub fn note_connection(&mut self) {
-        *self = Self::default();
+        *self = Self {
+            missed: self.missed,
+            ..Self::default()
+        };
     }
 
     fn usual_answer(&self) -> Duration {
@@ -178,6 +189,11 @@ mod tests {
             Vec::from_iter((1..200).filter(|_| detour.note_missed())),
             [16, 32, 64, 128]
         );
+        for (taken, next) in [(10, 57), (WORTH_CONNECTING, 16)] {
+            detour.note_connection();
+            (0..taken).for_each(|_| detour.note_answer(FASTEST_ANSWER));
+            assert_eq!((1..200).find(|_| detour.note_missed()), Some(next));
+        }
     }
 
     #[test]

@@ -236,7 +236,9 @@ impl Session {
         }
         check_text(statement.text)?;
         if self.place == Place::Leader {
-            self.connect(Some(began), deadline)?;
+            if !(statement.spare && self.copy.is_on_detour()) {
+                self.connect(Some(began), deadline)?;
+            }
             lost_leaders.check(&self.leader, self.connector(), deadline)?;
             return Ok(self.send_to_leader(statement, call, deadline));
         }
@@ -258,6 +260,10 @@ impl Session {
     /// Connects to the leader if necessary. An open transaction gets no new connection, on which its statements would commit alone.
     pub(super) fn connect(&mut self, call_began: Option<Instant>, deadline: Instant) -> Result<()> {
         receipts::await_undecided(self, deadline)?;
+        // The leader may close such a connection at any time, so it must get no state.
+        if self.leader.is_for_detours() && !self.leader.has_more_rows() {
+            self.leader.close();
+        }
         if !self.leader.is_open() && !self.is_inside() {
             self.state.report_lost_objects()?;
             let waited = call_began.map(|began| began.elapsed()).unwrap_or_default();

@@ -164,6 +164,10 @@ impl LocalCopy {
     pub(super) fn is_hosted(&self) -> bool {
         self.index.is_none()
     }
+
+    pub(super) fn is_on_detour(&self) -> bool {
+        matches!(self.timed, Some(Timed::Detour))
+    }
 }
 
 /// Returns the place at which a call is tried first.
@@ -191,6 +195,8 @@ fn takes_detour(session: &mut Session, statement: &Statement<'_>, call: &Call<'_
         && statement.spare
         && matches!(call, Call::Query(..))
         && session.reads.get() == (ReadMode::Linearizable, false)
+        && !session.leader.has_read_setting()
+        && !session.copy.connection.has_read_setting()
         && !session.copy.connection.is_current(None);
     if !is_wanted {
         return false;
@@ -203,7 +209,8 @@ fn takes_detour(session: &mut Session, statement: &Statement<'_>, call: &Call<'_
     // A session that only reads has never connected. The copy answers this read whether that succeeds or not.
     let now = Instant::now();
     let deadline = now + CONNECT_TIMEOUT.min(deadline.saturating_duration_since(now) / 4);
-    if session.copy.detour.note_missed() && session.connect(None, deadline).is_ok() {
+    let (target, restriction) = (&session.target, session.settings.restriction);
+    if session.copy.detour.note_missed() && session.leader.open_for_detours(target, restriction, deadline) {
         session.copy.detour.note_connection();
     }
     false

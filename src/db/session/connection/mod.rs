@@ -33,6 +33,8 @@ use crate::wire::{Fingerprint, Request, Response, WorkerTerms, Writer, host_mark
 const OPEN_LOCAL: u64 = 1;
 /// The OPEN flag that asks the leader to store each write's result (its receipt) in the Raft log. [protocol 5.6]
 const OPEN_WRITER: u64 = 2;
+/// The OPEN flag that lets a crowded leader close the connection while it is idle. [protocol 5]
+const OPEN_FOR_DETOURS: u64 = 16;
 /// The maximum pause between OPEN requests while the node answers them with `NOT_LEADER`.
 const LONGEST_PAUSE: Duration = Duration::from_millis(100);
 /// The interval at which a connection renews its token. The search for a receipt starts at the token's log index, which must stay
@@ -89,13 +91,16 @@ struct Live {
     /// What came with the last RESULT.
     fingerprint: Option<Fingerprint>,
     worker: WorkerState,
+    is_for_detours: bool,
+    /// Whether it has compiled a PRAGMA that may change a SELECT's result.
+    has_read_setting: bool,
 }
 
 /// What the reads in the caller's process know about a connection.
 #[derive(Default)]
 pub(super) struct WorkerState {
-    /// Whether such reads equal those on this connection. None until the first one.
-    pub(super) is_usable: Option<bool>,
+    /// Whether it leads to the shared node in another process. None until the first such read.
+    pub(super) is_beside_node: Option<bool>,
     /// The id of the database's change history, from the last answer to VERSION, and the time of that answer.
     pub(super) lineage: Option<(u64, Instant)>,
     seen_open: Option<Instant>,
@@ -140,6 +145,7 @@ impl Connection {
         let opening = Arc::new(Opening {
             database: database.clone(),
             flags: restriction.open_flag()
+                | if self.live.is_for_detours { OPEN_FOR_DETOURS } else { 0 }
                 | if seeks_leader {
                     OPEN_WRITER | (u64::from(*idle_lock_ms) << 8) | (waited_ms << 32)
                 } else {
@@ -200,6 +206,30 @@ impl Connection {
                 other => return Err(Error::internal(format!("OPEN was answered with {}", other.name()))),
             }
         }
+    }
+
+    /// Opens a connection that takes no other client's place, because the leader may close it. Returns false if that has failed.
+    pub(super) fn open_for_detours(&mut self, target: &Target, restriction: Restriction, deadline: Instant) -> bool {
+        self.live.is_for_detours = true;
+        let opened = self.open(target, restriction, Duration::ZERO, deadline);
+        // The leaders that cannot stop reads ignore the flag too.
+        if opened.is_err() || !self.conn().is_ok_and(|conn| conn.stops_reads) {
+            self.close();
+        }
+        self.is_open()
+    }
+
+    pub(super) fn is_for_detours(&self) -> bool {
+        self.live.is_for_detours
+    }
+
+    pub(super) fn note_read_setting(&mut self) {
+        self.live.has_read_setting = true;
+    }
+
+    /// Returns true if a SELECT may have another result here than on the session's other connection, or in a worker.
+    pub(super) fn has_read_setting(&self) -> bool {
+        self.live.has_read_setting
     }
 
     /// Forgets the connection, and returns its socket. The caller decides what becomes of `transaction`.

@@ -15,6 +15,10 @@ const MOST_SHARED: i32 = 128 * CREDIT;
 /// The price of an attempt that has failed although it had its pages. The next one is likely to waste its time too.
 const FAILURE: i32 = 16 * CREDIT;
 const MOST_ACCOUNTS: usize = 4096;
+/// Parsing a page of a schema takes about 50 us. So many reads pay for one, which adds about 3 us to each.
+const READS_FOR_PARSING: i64 = 16;
+/// The debt at which no further schema is parsed.
+const MOST_PARSING: i64 = 2048 * READS_FOR_PARSING;
 
 /// The hashes of a database's name, and of a text without its literals.
 pub(super) type Account = (u32, u32);
@@ -30,6 +34,26 @@ pub(super) enum Outcome {
 /// alternates between many databases does that for every read.
 pub(super) fn cost(requests: u32, parsed_pages: u32) -> u32 {
     requests + parsed_pages.min(16)
+}
+
+/// Limits the time that a process spends on schemas that are too large, or too many to keep. Credits cannot do that, because one
+/// schema may cost more than a text's highest balance.
+#[derive(Default)]
+pub(super) struct Parsing {
+    /// In reads.
+    debt: i64,
+}
+
+impl Parsing {
+    /// Counts a read, and returns true if it may open a new reader.
+    pub(super) fn allow(&mut self) -> bool {
+        self.debt = (self.debt - 1).max(0);
+        self.debt < MOST_PARSING
+    }
+
+    pub(super) fn settle(&mut self, parsed_pages: u32) {
+        self.debt += i64::from(parsed_pages) * READS_FOR_PARSING;
+    }
 }
 
 /// Texts share one account until their first loss. A text then takes its balance from there, so new texts create no credit.

@@ -63,7 +63,7 @@ pub(super) fn note_sent(session: &mut Session, statement: &Statement<'_>) {
         _ => false,
     };
     if may_change_reads {
-        session.connection().worker().is_usable = Some(false);
+        session.connection().note_read_setting();
     }
 }
 
@@ -84,7 +84,7 @@ pub(super) fn try_read(
 
 /// Returns true if the connection leads to the shared node in another process, and that node's SQL works as this library's does.
 fn is_beside_node(session: &mut Session) -> bool {
-    if let Some(is_so) = session.connection().worker().is_usable {
+    if let Some(is_so) = session.connection().worker().is_beside_node {
         return is_so;
     }
     let (address, connector) = (session.connection().address.clone(), session.connector());
@@ -95,16 +95,17 @@ fn is_beside_node(session: &mut Session) -> bool {
     }
     let terms = session.connection().conn().ok().and_then(|conn| conn.worker_terms);
     let is_so = is_shared && !is_here && terms.is_some_and(|it| it.build == reader::build_id());
-    *session.connection().worker().is_usable.insert(is_so)
+    *session.connection().worker().is_beside_node.insert(is_so)
 }
 
 /// A short first part means that the result was large the last time. The leader makes reads wait for a pipelined transaction.
-fn may_try(session: &Session, statement: &Statement<'_>, receiver: &Receiver<'_>) -> bool {
+fn may_try(session: &mut Session, statement: &Statement<'_>, receiver: &Receiver<'_>) -> bool {
     statement.variant == Variant::Plain
         && receiver.first_part == 0
         && session.reads.mode() != ReadMode::Leader
         && !session.in_transaction()
         && !session.state.has_objects()
+        && !session.connection().has_read_setting()
         && (session.state.pragmas.iter()).all(|(name, _)| HARMLESS.contains(&name.as_str()))
         && !session.has_undecided_write()
         && !pipelined::has_open(session.database())
@@ -145,11 +146,8 @@ fn attempt(
     let mut node = Node::new(connection, start.requests, deadline);
     let answer = View::current(&mut node, start.database, start.known, session.place)
         .and_then(|view| view.query(start.reader, sql, &request, session.settings.column_info));
-    let (cost, is_out_of_credit, failure) = (
-        credits::cost(node.requests, node.parsed),
-        node.is_out_of_credit,
-        node.failure,
-    );
+    let (requests, parsed) = (node.requests, node.parsed);
+    let (is_out_of_credit, failure) = (node.is_out_of_credit, node.failure);
     let took = began.elapsed();
     // The node logs a slow statement, and refuses a result above the session's limit.
     let is_fast = slow_ms == 0 || took < Duration::from_millis(slow_ms);
@@ -159,7 +157,7 @@ fn attempt(
         None if is_out_of_credit || failure.is_some() => Outcome::LacksPages,
         None => Outcome::Failed,
     };
-    pool::settle(account, cost, outcome);
+    pool::settle(account, requests, parsed, outcome);
     let Some(answer) = answer else {
         session.metrics().add(Count::RepeatedWorkerReads, 1);
         return failure.filter(Failed::ends_connection).map_or(Ok(false), Err);

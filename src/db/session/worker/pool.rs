@@ -1,22 +1,21 @@
 //! Keeps the pages, the SQLite connections and the credits that all sessions of a worker share.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::credits::{Account, Credits, Outcome};
-use crate::engine::reader::{CACHE_KIB, Reader};
+use super::credits::{Account, Credits, Outcome, Parsing, cost};
+use crate::engine::reader::Reader;
 use crate::fork::PerProcess;
 use crate::page_cache::{Cache, Source, State};
 use crate::pages::{HEADER_SIZE, MOST_FETCHED, PAGE_SIZE};
 use crate::wire::Update;
 
-/// The limit for the pages of all databases, including those in SQLite's own caches.
+/// The limit for the pages and the readers of all databases.
 const MOST_BYTES: usize = 16 << 20;
+/// The readers' part of it, of which the pages may use a half while the readers do not.
+const MOST_READER_BYTES: usize = 8 << 20;
 const MOST_READERS: usize = 16;
-/// One answer's pages enter the cache before others leave it.
-const MOST_PAGES: usize = (MOST_BYTES - MOST_READERS * (CACHE_KIB << 10)) / PAGE_SIZE - MOST_FETCHED as usize;
 const MOST_DATABASES: usize = 32;
 
 static POOL: PerProcess<Mutex<Pool>> = PerProcess::new();
@@ -28,9 +27,10 @@ struct Pool {
     last_id: u64,
     /// The readers that no attempt uses, the oldest first.
     idle: VecDeque<Kept>,
-    /// Each `Kept` has a clone, so that this counts them.
-    readers: Arc<()>,
+    /// The value of `Kept::bytes` for each reader that an attempt uses.
+    lent: Vec<usize>,
     credits: Credits,
+    parsing: Parsing,
 }
 
 pub(super) struct Database {
@@ -42,9 +42,12 @@ pub(super) struct Database {
     pub(super) schema_pages: BTreeSet<u32>,
     /// How often one of those may have changed.
     pub(super) schema_changes: u64,
+    /// The room that a further reader needs.
+    reader_bytes: usize,
 }
 
 /// A place for a reader of one database.
+#[derive(Default)]
 pub(super) struct Kept {
     database: u64,
     pub(super) reader: Option<Reader>,
@@ -54,7 +57,10 @@ pub(super) struct Kept {
     pub(super) shown: Option<(State, [u8; HEADER_SIZE], u32)>,
     /// The change counter in that header.
     pub(super) counter: u32,
-    _counted: Arc<()>,
+    /// Page 1 of that state without its header. It holds a small schema, which `writable_schema` changes without the cookie.
+    pub(super) schema_root: Vec<u8>,
+    /// The reader's memory after its last attempt, or 0 before the first.
+    bytes: usize,
 }
 
 /// What an attempt begins with.
@@ -72,30 +78,31 @@ pub(super) struct Lent(pub(super) Option<Kept>);
 
 impl Drop for Lent {
     fn drop(&mut self) {
-        POOL.get().lock().idle.extend(self.0.take());
+        let Some(kept) = self.0.take() else { return };
+        let surplus = POOL.get().lock().take_back(kept);
+        // Other threads need not wait while SQLite frees a schema.
+        drop(surplus);
     }
 }
 
-/// Returns None if the text lacks credit, or if other threads use all readers.
+/// Returns None if the text lacks credit, or if no reader is free and none may be added.
 pub(super) fn start(node: &str, name: &str, account: Account) -> Option<Start> {
+    let mut surplus = Vec::new();
     let mut pool = POOL.get().lock();
+    let may_parse = pool.parsing.allow();
     let requests = pool.credits.allow(account)?;
-    let (database, known) = pool.find(node, name);
-    let (own, mut replaced) = (pool.idle.iter().rposition(|it| it.database == database), None);
-    if own.is_none() && Arc::strong_count(&pool.readers) > MOST_READERS {
-        replaced = pool.idle.pop_front()?.reader;
-    }
-    let kept = own.and_then(|at| pool.idle.remove(at)).unwrap_or_else(|| Kept {
-        database,
-        reader: None,
-        schema_changes: 0,
-        shown: None,
-        counter: 0,
-        _counted: Arc::clone(&pool.readers),
-    });
-    // Other threads need not wait while SQLite frees a schema.
-    drop(pool);
-    drop(replaced);
+    let (database, known, reader_bytes) = pool.find(node, name);
+    let kept = match pool.idle.iter().rposition(|it| it.database == database) {
+        Some(at) => pool.idle.remove(at)?,
+        // One at a time, because a schema's size is unknown until it is parsed.
+        None if !may_parse || pool.lent.contains(&0) => return None,
+        None if !pool.make_room(1, reader_bytes, &mut surplus) => return None,
+        None => Kept {
+            database,
+            ..Kept::default()
+        },
+    };
+    pool.lent.push(kept.bytes);
     Some(Start {
         database,
         known,
@@ -104,8 +111,10 @@ pub(super) fn start(node: &str, name: &str, account: Account) -> Option<Start> {
     })
 }
 
-pub(super) fn settle(account: Account, cost: u32, outcome: Outcome) {
-    POOL.get().lock().credits.settle(account, cost, outcome);
+pub(super) fn settle(account: Account, requests: u32, parsed_pages: u32, outcome: Outcome) {
+    let mut pool = POOL.get().lock();
+    pool.credits.settle(account, cost(requests, parsed_pages), outcome);
+    pool.parsing.settle(parsed_pages);
 }
 
 /// Calls `look` with the database, unless that has left the pool.
@@ -115,12 +124,9 @@ pub(super) fn with<T>(id: u64, look: impl FnOnce(&mut Database) -> T) -> Option<
 
 /// Like `with`, for a `change` that may add pages. The largest cache then makes room.
 pub(super) fn fill<T>(id: u64, change: impl FnOnce(&mut Database) -> T) -> Option<T> {
-    let databases = &mut POOL.get().lock().databases;
-    let result = databases.iter_mut().rfind(|it| it.id == id).map(change);
-    for _ in MOST_PAGES..databases.iter().map(|it| it.cache.count()).sum() {
-        let caches = databases.iter_mut().map(|it| &mut it.cache);
-        caches.max_by_key(|it| it.count())?.evict();
-    }
+    let mut pool = POOL.get().lock();
+    let result = pool.databases.iter_mut().rfind(|it| it.id == id).map(change);
+    pool.evict_pages();
     result
 }
 
@@ -131,8 +137,54 @@ pub(super) fn forget_node(node: &str) {
 }
 
 impl Pool {
-    /// Returns the id and the newest known state of a database, which it adds if necessary.
-    fn find(&mut self, node: &str, name: &str) -> (u64, State) {
+    fn reader_bytes(&self) -> usize {
+        self.idle.iter().map(|it| &it.bytes).chain(&self.lent).sum()
+    }
+
+    /// Moves the oldest idle readers to `surplus`, until `count` further ones with `bytes` fit. Returns false if they never do.
+    fn make_room(&mut self, count: usize, bytes: usize, surplus: &mut Vec<Kept>) -> bool {
+        while self.idle.len() + self.lent.len() + count > MOST_READERS
+            || self.reader_bytes() + bytes > MOST_READER_BYTES
+        {
+            let Some(oldest) = self.idle.pop_front() else {
+                return false;
+            };
+            surplus.push(oldest);
+        }
+        true
+    }
+
+    /// Returns the readers that no longer fit.
+    fn take_back(&mut self, mut kept: Kept) -> Vec<Kept> {
+        if let Some(at) = self.lent.iter().position(|bytes| *bytes == kept.bytes) {
+            self.lent.swap_remove(at);
+        }
+        let before = std::mem::replace(&mut kept.bytes, kept.reader.as_ref().map_or(0, Reader::bytes));
+        let has_grown = kept.bytes > before;
+        if has_grown && let Some(database) = self.databases.iter_mut().rfind(|it| it.id == kept.database) {
+            database.reader_bytes = kept.bytes.min(MOST_READER_BYTES / 2);
+        }
+        self.idle.extend(Some(kept).filter(|it| it.reader.is_some()));
+        let mut surplus = Vec::new();
+        if has_grown {
+            self.make_room(0, 0, &mut surplus);
+            self.evict_pages();
+        }
+        surplus
+    }
+
+    fn evict_pages(&mut self) {
+        let room = MOST_BYTES - self.reader_bytes().clamp(MOST_READER_BYTES / 2, MOST_READER_BYTES);
+        // One answer's pages enter the cache before others leave it.
+        let most = room / PAGE_SIZE - MOST_FETCHED as usize;
+        for _ in most..self.databases.iter().map(|it| it.cache.count()).sum() {
+            let caches = self.databases.iter_mut().map(|it| &mut it.cache);
+            caches.max_by_key(|it| it.count()).and_then(Cache::evict);
+        }
+    }
+
+    /// Returns the id, the newest known state and the `reader_bytes` of a database, which it adds if necessary.
+    fn find(&mut self, node: &str, name: &str) -> (u64, State, usize) {
         let found = self.databases.iter().rposition(|it| it.name == name && it.node == node);
         let database = found.map(|at| self.databases.remove(at)).unwrap_or_else(|| {
             self.last_id += 1;
@@ -143,12 +195,13 @@ impl Pool {
                 cache: Cache::default(),
                 schema_pages: BTreeSet::new(),
                 schema_changes: 0,
+                reader_bytes: 0,
             }
         });
         if self.databases.len() == MOST_DATABASES {
             self.databases.remove(0);
         }
-        let found = (database.id, database.cache.state());
+        let found = (database.id, database.cache.state(), database.reader_bytes);
         self.databases.push(database);
         found
     }

@@ -118,19 +118,19 @@ impl<'a, 'b> View<'a, 'b> {
         let kept = lent.0.as_mut()?;
         match kept.shown {
             Some((state, header, size)) if state.has_content_of(&self.state) => {
-                (self.header, self.size) = (header, size)
+                (self.header, self.size) = (header, size);
             }
             shown => {
                 // A new counter makes SQLite drop its own pages.
                 kept.counter = kept.counter.wrapping_add(1);
-                self.read_header(kept.counter)?;
+                let first = self.read_header(kept.counter)?;
                 let changes = pool::with(self.database, |it| it.schema_changes)?;
                 // The cookie of a deleted database starts again, but its history differs.
                 let has_schema = shown.is_some_and(|(state, header, _)| {
                     state.has_history_of(&self.state) && cookie(&header) == cookie(&self.header)
                 });
-                if !has_schema || changes != kept.schema_changes {
-                    kept.reader = None;
+                if !has_schema || changes != kept.schema_changes || kept.schema_root != first[HEADER_SIZE..] {
+                    (kept.reader, kept.schema_root) = (None, first[HEADER_SIZE..].to_vec());
                 }
                 (kept.shown, kept.schema_changes) = (Some((self.state, self.header, self.size)), changes);
             }
@@ -143,7 +143,8 @@ impl<'a, 'b> View<'a, 'b> {
         kept.reader.as_mut()?.query(&mut self, sql, request, describes)
     }
 
-    fn read_header(&mut self, counter: u32) -> Option<()> {
+    /// Returns page 1.
+    fn read_header(&mut self, counter: u32) -> Option<Page> {
         let mut first = [0; PAGE_SIZE];
         self.read_page(1, &mut first)?;
         // Page 1 of a deleted database says 0.
@@ -151,7 +152,7 @@ impl<'a, 'b> View<'a, 'b> {
         self.header.copy_from_slice(&first[..HEADER_SIZE]);
         let cookie = Field::SchemaVersion.get(&first);
         pages::show_as_file(&mut self.header, 0, counter, self.size, cookie);
-        Some(())
+        Some(first)
     }
 
     fn read_page(&mut self, number: u32, into: &mut Page) -> Option<()> {
