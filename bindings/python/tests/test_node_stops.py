@@ -121,11 +121,15 @@ class LeavingSuccessor(socketserver.StreamRequestHandler):
     """Answers probes until its server's `end`, and never catches up."""
 
     timeout = 5
-    DESCRIBE, METADATA = 18, 10
+    LEADER, NODE, DESCRIBE, METADATA = 0, 1, 18, 10
 
     def handle(self):
-        if self.rfile.read(24)[12:13] == bytes([self.DESCRIBE]) and time.monotonic() < self.server.end:
-            self.wfile.write(struct.pack("<IIQQ", 2, self.METADATA, 0, 0))
+        self.rfile.read(8)  # the protocol's version
+        # A probe first asks for the leader, to learn the node's cluster.
+        for request, response in (self.LEADER, self.NODE), (self.DESCRIBE, self.METADATA):
+            if self.rfile.read(16)[4:5] != bytes([request]) or time.monotonic() >= self.server.end:
+                return
+            self.wfile.write(struct.pack("<IIQQ", 2, response, 0, 0))
 
 
 @pytest.mark.long
