@@ -79,11 +79,14 @@ function orphansQuery(table: string, parent: string, key: KeyColumn[]): string {
   const ours = key.map((column) => `child.${quoted(column[2])}`);
   const theirs = key.flatMap((column) => (column[3] === null ? [] : [`parent.${quoted(column[3])}`]));
   const conditions = ours.map((it) => `${it} NOT NULL`);
-  let source = `main.${quoted(table)} AS child`;
   if (theirs.length === ours.length) {
-    source += ` LEFT JOIN main.${quoted(parent)} AS parent ON ${theirs.map((it, at) => `${it} = +${ours[at]}`).join(" AND ")}`;
-    conditions.push(`${theirs[0]} IS NULL`);
+    // IN always uses an index. A join reads the parent once per row if ANALYZE saw that table when it was small.
+    // coalesce hides the child's affinity and collation. Unlike NOT IN, CASE does not search the parent for NULLs.
+    const sought = ours.map((it) => `coalesce(${it}, NULL)`).join(", ");
+    const present = `SELECT ${theirs.join(", ")} FROM main.${quoted(parent)} AS parent`;
+    conditions.push(`CASE WHEN (${sought}) IN (${present}) THEN 0 ELSE 1 END`);
   }
+  const source = `main.${quoted(table)} AS child`;
   // A rebuild may change a column's type, so 7, 7.0 and '7' give the same text.
   const text = (it: string) =>
     `hex(iif(typeof(${it}) = 'real' AND ${it} = CAST(${it} AS INTEGER), CAST(${it} AS INTEGER), ${it}))`;

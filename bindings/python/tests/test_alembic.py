@@ -12,6 +12,8 @@ from sqlalchemy import create_engine, event, text
 from sqlalchemy.exc import IntegrityError, InvalidRequestError
 from sqlalchemy.ext.asyncio import create_async_engine
 
+from libdqlitepy._sql.inquiries import _orphans_query
+
 # Three revisions: tables with rows, a rebuilt table that others refer to (with a change of rows before it), a mistake.
 REVISIONS = {
     "one": """
@@ -160,6 +162,15 @@ INSERT INTO toy VALUES (1), (2), (3);
 INSERT INTO loose VALUES (9);
 INSERT INTO odd VALUES (9);
 """
+
+
+@pytest.mark.parametrize("columns", [[("a", "a")], [("a", "a"), ("b", "b")]])
+def test_the_search_for_orphans_reads_a_parent_once_despite_old_statistics(connection, columns):
+    connection.executescript("CREATE TABLE p AS SELECT 1 AS a, 1 AS b; CREATE TABLE c AS SELECT * FROM p; ANALYZE")
+    plan = connection.execute(f"EXPLAIN QUERY PLAN {_orphans_query('c', 'p', columns)}").fetchall()
+    repeated = [step for _, above, _, step in plan if "CORRELATED" in step or (above == 0 and step.startswith("SCAN parent"))]
+    assert repeated == []
+    connection.commit()
 
 
 def rebuilt(table, column):

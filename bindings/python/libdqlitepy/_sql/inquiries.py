@@ -67,14 +67,16 @@ def _check_keys(sql: str, parameters: Sequence[object]) -> Inquiry[list[str] | N
 
 def _orphans_query(table: str, parent: str, columns: list[tuple[str, str]]) -> str:
     """Finds what foreign_key_check does, but needs no unique columns. The parent's affinity and collation decide."""
-    source = f"main.{_quoted(table)} AS child"
-    conditions = [f"child.{_quoted(ours)} NOT NULL" for ours, _ in columns]
+    keys = [f"child.{_quoted(ours)}" for ours, _ in columns]
+    conditions = [f"{key} NOT NULL" for key in keys]
     if all(theirs is not None for _, theirs in columns):
-        matches = " AND ".join(f"parent.{_quoted(theirs)} = +child.{_quoted(ours)}" for ours, theirs in columns)
-        source += f" LEFT JOIN main.{_quoted(parent)} AS parent ON {matches}"
-        conditions.append(f"parent.{_quoted(columns[0][1])} IS NULL")
-    value = " || ' ' || ".join(_VALUE.format(f"child.{_quoted(ours)}") for ours, _ in columns)
-    return f"SELECT {value}, count(*) FROM {source} WHERE {' AND '.join(conditions)} GROUP BY 1"
+        # IN always uses an index. A join reads the parent once per row if ANALYZE saw that table when it was small.
+        # coalesce hides the child's affinity and collation. Unlike NOT IN, CASE does not search the parent for NULLs.
+        sought = ", ".join(f"coalesce({key}, NULL)" for key in keys)
+        present = ", ".join(f"parent.{_quoted(theirs)}" for _, theirs in columns)
+        conditions.append(f"CASE WHEN ({sought}) IN (SELECT {present} FROM main.{_quoted(parent)} AS parent) THEN 0 ELSE 1 END")
+    value = " || ' ' || ".join(map(_VALUE.format, keys))
+    return f"SELECT {value}, count(*) FROM main.{_quoted(table)} AS child WHERE {' AND '.join(conditions)} GROUP BY 1"
 
 
 def _quoted(name: str) -> str:
