@@ -100,6 +100,23 @@ def test_the_note_of_an_earlier_rebuild_does_not_hinder_a_recovered_cluster(node
     assert query_backup(folder, ROWS) == ["old,new"]
 
 
+def test_retention_deletes_the_note_of_a_cluster_with_its_last_history(node: Cluster, folder: Folder) -> None:
+    """Otherwise each short job would leave a note, and a cluster that returns would seem to have lost its backups."""
+    add(node, "row")
+    ok("--create", node.list, "other.db", "CREATE TABLE t(a)")
+    ok("backup", node.list, folder.name)
+    former = owner(folder)
+    with new_cluster("heir", "--restore-from", folder.name) as heir:
+        backup = ("backup", heir.list, folder.name, "--keep=1s")
+        wait_until(lambda: ok(*backup) and not list(folder.root.glob(f"v2/*.db/*{former}*")), 30, "the retention")
+    notes = [it.name for it in folder.root.glob("notes/v2/*/*.stored")]
+    last = owner(folder)
+    ok("delete", node.list, "other.db", "--yes")
+    ok("backup", node.list, folder.name, "--take-over")
+    ok("restore", node.list, folder.name, "--dry-run")
+    assert notes == [f"{last}.stored"] * 2
+
+
 def test_from_cluster_never_brings_an_unrelated_predecessor(node: Cluster, folder: Folder) -> None:
     add(node, "first")
     ok("backup", node.list, folder.name)

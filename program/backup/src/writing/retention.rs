@@ -89,6 +89,13 @@ pub fn apply(target: &Target, cluster: ClusterId, database: &str) -> Result<usiz
     for history in &obsolete {
         delete(store, database, history.id, &notes)?;
     }
+    // A predecessor's note would report its deleted histories as lost. The successor's note reveals a loss from now on.
+    ids.retain(|id| obsolete.iter().all(|old| old.id != *id));
+    for &writer in notes.stored.iter().filter(|_| notes.stored.contains(&kept.id.cluster)) {
+        if succession.precedes(writer, kept.id.cluster) && ids.iter().all(|id| id.cluster != writer) {
+            store.delete(&Note::Stored(writer).path(database))?;
+        }
+    }
     Ok(purged + obsolete.iter().filter(|history| !history.states.is_empty()).count())
 }
 
