@@ -20,7 +20,7 @@ class Times(NamedTuple):
 QUICK = Times(wall=6.0, processor=0.15)
 # `make test` takes the cheapest parameters of a function, and others only up to these processor seconds.
 FURTHER_PARAMETERS = 0.03
-CI = Times(wall=15.0, processor=0.3)
+CI = Times(wall=15.0, processor=0.25)
 # A file without such a case still gives its cheapest one, unless that exceeds these times.
 CHEAPEST = Times(wall=30.0, processor=2.0)
 
