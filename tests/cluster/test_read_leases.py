@@ -184,6 +184,24 @@ def test_detours_neither_take_other_clients_places_nor_change_a_result(distant):
     call_in(four.net.name(near.number), on_the_host)
 
 
+def test_a_leader_in_another_time_zone_answers_no_reads(distant, monkeypatch):
+    four = distant(4, options={**SLOW_TIMERS, "voters": 3})
+    monkeypatch.setenv("TZ", "EAST-11")
+    four[1].start()
+    monkeypatch.setenv("TZ", "UTC0")
+    leader, *_, near = with_table(four)
+    leader.exec("CREATE VIEW clock AS SELECT time(0, 'unixepoch', 'localtime') AS time FROM t")
+    assert leader.query("SELECT * FROM clock") == [{"time": "11:00:00"}]
+    four.net.shape(2, 3, rtt=80)
+    with reads_beside_writer(leader, None):
+        for _ in range(60):
+            redirected = near.metric("redirected_reads_total")
+            rows = near.query("SELECT * FROM clock")
+            # On a busy machine the copy may refuse a read.
+            assert rows == [{"time": "00:00:00"}] or near.metric("redirected_reads_total") > redirected
+    assert near.metric("detoured_reads_total") == 0
+
+
 def test_a_distant_leader_answers_no_reads_while_commits_are_pending(distant):
     three = distant(3, options=SLOW_TIMERS)
     leader, far, _ = three.start().nodes

@@ -108,7 +108,7 @@ impl Detour {
         self.missed >= LEAST_MISSED && self.missed.is_power_of_two()
     }
 
-    /// Starts again, because the earlier proofs were judged without this connection's round trip.
+    /// Starts again, because the earlier proofs were judged without this connection's round trip, or it allows no detours.
     pub fn note_connection(&mut self) {
         *self = Self {
             missed: self.missed,

@@ -202,6 +202,12 @@ fn takes_detour(session: &mut Session, statement: &Statement<'_>, call: &Call<'_
         return false;
     }
     if session.leader.is_open() {
+        // A view or a parameter can hide the modifiers 'localtime' and 'utc', so no query goes to another time zone.
+        let own_zone = session.copy.connection.time_zone(deadline);
+        if own_zone.is_none() || own_zone != session.leader.time_zone(deadline) {
+            session.copy.detour.note_connection();
+            return false;
+        }
         session.copy.timed = Some(Timed::Detour);
         session.metrics().add(Count::DetouredReads, 1);
         return true;

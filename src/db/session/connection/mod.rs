@@ -42,6 +42,9 @@ const LONGEST_PAUSE: Duration = Duration::from_millis(100);
 const RENEW: Duration = Duration::from_secs(5);
 /// For so long, a worker may go on reading its own pages after the node has closed the connection.
 const BETWEEN_LOOKS: Duration = Duration::from_millis(1);
+/// A checksum of the node's offsets from UTC in each month from 1970 to 2037. SQLite maps all other years to these.
+const TIME_ZONE: &str = "WITH RECURSIVE months(at) AS (SELECT 0 UNION ALL SELECT at + 2600000 FROM months WHERE at < 2140000000) \
+    SELECT sum((strftime('%s', at, 'unixepoch', 'localtime') - at) * (at / 2600000 + 1)) FROM months";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
@@ -94,6 +97,8 @@ struct Live {
     is_for_detours: bool,
     /// Whether it has compiled a PRAGMA that may change a SELECT's result.
     has_read_setting: bool,
+    /// The node's answer to `TIME_ZONE`.
+    time_zone: Option<i64>,
 }
 
 /// What the reads in the caller's process know about a connection.
@@ -230,6 +235,17 @@ impl Connection {
     /// Returns true if a SELECT may have another result here than on the session's other connection, or in a worker.
     pub(super) fn has_read_setting(&self) -> bool {
         self.live.has_read_setting
+    }
+
+    /// Returns a checksum of the node's time zone, or None if the node has not answered. Only call it outside a transaction.
+    pub(super) fn time_zone(&mut self, deadline: Instant) -> Option<i64> {
+        if self.live.time_zone.is_none() {
+            match self.integers_if_known(TIME_ZONE, deadline) {
+                Ok(answer) => self.live.time_zone = answer.map(|[sum]| sum),
+                Err(_) => drop(self.close()),
+            }
+        }
+        self.live.time_zone
     }
 
     /// Forgets the connection, and returns its socket. The caller decides what becomes of `transaction`.
