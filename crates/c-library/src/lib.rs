@@ -29,7 +29,7 @@ pub fn file_system(f_type: impl Into<i128>) -> i64 {
     f_type.into() as i64
 }
 
-/// Returns when an open file was created, since the Unix epoch, if its file system knows that. `found` describes the file.
+/// Returns when an open file was created, since the Unix epoch, if its file system records that time. `found` describes the file.
 pub fn birth(file: &File, found: &Metadata) -> Option<Duration> {
     find_birth(file.as_raw_fd(), Path::new(""), found)
 }

@@ -44,7 +44,7 @@ pub fn resolve(path: &Path) -> io::Result<PathBuf> {
     }
 }
 
-/// Where `is_volatile` finds a folder, for messages.
+/// Names the places for which `is_volatile` is true, for use in messages.
 pub const VOLATILE: &str = "tmpfs or a container's own file system, so a reboot or a new container loses it";
 
 /// Returns true if the `f_type` of `statfs` is that of tmpfs, ramfs or overlayfs.

@@ -7,9 +7,9 @@ use std::thread::Builder;
 pub trait SpawnDetached {
     /// Use this for each thread that may end soon, instead of dropping the handle of `spawn`.
     ///
-    /// That drop calls `pthread_detach`, and glibc's reads the thread's descriptor once more after it has detached the thread.
-    /// If the thread ends in between, the descriptor can be unmapped with its stack, and the caller crashes. So this thread
-    /// begins its work only when it is detached.
+    /// Dropping a handle calls `pthread_detach`, which in glibc reads the thread's descriptor once more after it has detached
+    /// the thread. If the thread ends in between, the descriptor can be unmapped with its stack, and the caller crashes. So
+    /// the new thread begins its work only when it is detached.
     fn spawn_detached<T>(self, body: impl FnOnce() -> T + Send + 'static) -> io::Result<()>;
 }
 

@@ -166,7 +166,7 @@ pub fn prove(copy: &mut impl OwnCopy, max_age: Option<Duration>, leader_at: &Lat
     }
     copy.keep_fresh(max_age);
     if shared_proof(copy, since).is_none() {
-        // This also works without a read lease.
+        // Catching up also works without a read lease.
         copy.catch_up(since)?;
     }
     // A follower opens only databases that it has, so this comes last. It may reach a restarted engine, which has applied less.

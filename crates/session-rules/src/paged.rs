@@ -44,7 +44,7 @@ pub enum LockKind {
     Behind,
     /// The transaction may only read. Until `PagedSession::claim`, the leader may pass the lock on to a waiting writer.
     Guessed,
-    /// The transaction has had the lock, and lost it with the leader. A new leader's other writers wait for it.
+    /// The transaction has had the lock, and lost it with the leader. On a new leader, other writers let this transaction go first.
     Lost,
 }
 
@@ -174,7 +174,8 @@ impl<Session: Transport> PagedSession<Session> {
                 },
             };
             ask(session, &request, cluster, begin, learn, deadline)?;
-            // The node now expects reads of `known`. It keeps a later version for a reader only if that has asked for it.
+            // The node now expects reads of `known`. The node keeps a later version only for a reader that has asked for that
+            // version.
             session.conn()?.note_version(0);
             Ok(())
         })

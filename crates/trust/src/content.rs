@@ -80,7 +80,8 @@ impl Content {
         Ok(())
     }
 
-    /// Returns the certificates and the fields of the first, if a node or a client can use that as its own.
+    /// Returns the chain and the fields of its first certificate. Fails if a node or a client cannot use that certificate as its
+    /// own.
     pub fn own_chain(&self) -> Result<(Certificates, Facts)> {
         let (chain, facts) = self.chain()?;
         check_key_type(&facts, self)?;

@@ -138,7 +138,7 @@ impl Pools {
         })
     }
 
-    /// Returns the old and the new rights of peers that would gain some if these pools replaced those of `before`.
+    /// Returns the old and the new rights of peers that would gain rights if these pools replaced those of `before`.
     pub fn promotes(&self, before: &Self) -> Option<(Rights, Rights)> {
         before.restricted().find_map(|(old, authority)| {
             let listing = self.all().find(|(_, pool)| pool.lists(authority));

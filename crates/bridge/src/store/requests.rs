@@ -230,7 +230,8 @@ extern "C" fn glue_store_has_hidden_cache(storage: &Storage) -> bool {
     or_default(|| storage.file.as_ref().is_some_and(|file| file.kernel_cache.is_hidden()))
 }
 
-/// Like `glue_job_run`, and waits for the disk but not for a repair. Returns the size of the answer; 0: the job has failed.
+/// Like `glue_job_run`, but waits only for the disk, and not for a repair. Returns the size of the answer, or 0 if the job has
+/// failed.
 #[unsafe(no_mangle)]
 extern "C" fn glue_job_run_on_disk(job: &Answer, storage: &Storage, room: NonNull<u8>) -> usize {
     or_default(|| {

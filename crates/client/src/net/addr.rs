@@ -102,7 +102,7 @@ impl Address {
     }
 
     /// Returns the socket addresses of a loopback address, and none for any other. Resolves no names, so `localhost` is the only
-    /// one that counts.
+    /// name that counts as loopback.
     pub fn on_loopback(&self) -> Vec<SocketAddr> {
         let ips = match &self.host {
             Host::Ip(ip) if ip.to_canonical().is_loopback() => vec![*ip],

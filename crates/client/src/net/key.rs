@@ -32,9 +32,9 @@ pub type Destination = [u8; 64];
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credential {
     pub address: Address,
-    /// The listed members. Those that joined later are reached too.
+    /// The listed members. The key also reaches members that have joined later.
     pub members: Vec<Address>,
-    /// The user of the process that has read the key, who needs none.
+    /// The user of the process that has read the key. This user connects without a key.
     pub user: u32,
     /// The owner of the data directory, whose processes may run the node too.
     pub owner: u32,
@@ -72,7 +72,8 @@ impl Credential {
         }
     }
 
-    /// Connects to a Unix socket, where the kernel tells who listens. Anybody could take the address of a stopped node.
+    /// Connects to the Unix socket of one of `hosts`, if a trusted user listens there. Anybody could take the address of a
+    /// stopped node, so the kernel has to confirm the listener's user.
     fn reach(&self, hosts: &[SocketAddr]) -> io::Result<Socket> {
         let owner = Owner::OneOf([self.user, self.owner, sys::user()]);
         let socket = hosts.iter().find_map(|host| neighbour::connect(*host, owner));
@@ -91,7 +92,7 @@ impl Credential {
         let destination = format!("{:width$}", member.to_string(), width = size_of::<Destination>());
         let node = self.greet(&[RELAY, destination.as_bytes()].concat())?;
         let left = deadline.saturating_duration_since(Instant::now());
-        // Zero would mean no limit.
+        // A timeout of zero would mean no limit.
         node.set_read_timeout(Some(left.max(Duration::from_millis(1))))?;
         sys::receive_descriptor(&node).map(Socket::from)
     }
@@ -109,7 +110,8 @@ pub(super) fn connect(address: &Address, deadline: Instant) -> Option<io::Result
     }
     needed.find_map(|it| match it.connect_to_member(address, deadline) {
         Ok(socket) => Some(Ok(socket)),
-        // The own node starts or restarts. The member's refusal would end a call that only has to wait.
+        // The member runs, so this process's own node is starting or restarting. Without the key, the member would refuse the
+        // connection, and so fail a call that only has to wait.
         Err(_) if it.members.contains(address) && it.reach(&hosts).is_ok() => {
             Some(Err(io::ErrorKind::ConnectionRefused.into()))
         }

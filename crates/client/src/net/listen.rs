@@ -39,7 +39,8 @@ impl ListenSocket {
         addresses.all(peer::finds_listener)
     }
 
-    /// Adds a Unix socket for the processes that share the node at `address`, unless a loopback port has brought one.
+    /// Adds a Unix socket for the processes that share the node at `address`, unless the node has the Unix socket of a loopback
+    /// port already.
     pub fn admit_workers(&mut self, address: &str) {
         if !self
             .sockets

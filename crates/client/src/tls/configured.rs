@@ -231,7 +231,8 @@ impl Tls {
                 self.warned_at.store(0, Ordering::Relaxed);
             }
         }
-        // From the highest rights down, so that an authority which leaves two pools at once does not seem to rise.
+        // Reloads the pools from the highest rights down, so that an authority which leaves two pools at once does not seem to
+        // gain rights.
         let mut pools = Vec::from_iter(self.sources.others.iter().enumerate());
         pools.sort_by_key(|(_, (rights, _))| std::cmp::Reverse(*rights));
         for (index, (rights, pem)) in pools {
@@ -383,9 +384,10 @@ impl Tls {
         self.current().identity.secret_ids.clone()
     }
 
-    /// Describes each pool of clients by short digests of its authorities' keys, which stay the same when they are renewed.
+    /// Describes each pool of clients by short digests of its authorities' keys, which stay the same when an authority's
+    /// certificate is renewed.
     pub fn shared_pools(&self) -> [(&'static str, String); 3] {
-        /// More would not fit into a `Setup`.
+        /// More digests would not fit into a `Setup`.
         const MOST: usize = 6;
         let mark = |key: &[u8]| {
             format!(

@@ -8,22 +8,22 @@ use crate::variation::keeps;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EarlyMode {
     None,
-    /// Its program gets counts and rowids at once.
+    /// The program gets counts and rowids at once.
     Pipelined,
-    /// Its client keeps all results from the program until the commit has succeeded.
+    /// The client withholds all results from the program until the commit has succeeded.
     Whole,
 }
 
 #[repr(C)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum EarlyStatement {
-    /// It ends a small transaction, or works on one of its savepoints.
+    /// The statement ends a small transaction, or works on one of its savepoints.
     Control,
-    /// It changes rows, and returns no value that was in the database before.
+    /// The statement changes rows, and returns no value that was in the database before.
     Write,
-    /// It is any other statement on rows.
+    /// Any other statement on rows.
     Query,
-    /// Its effect may outlast a rollback, or its commit may be sent in parts.
+    /// The statement's effect may outlast a rollback, or its commit may be sent in parts.
     #[default]
     Other,
 }
@@ -34,12 +34,12 @@ pub enum EarlyStatement {
 pub enum EarlyOutcome {
     NotRun,
     Failed,
-    /// It has succeeded, and SQLite's count of changed rows is 0.
+    /// The statement has succeeded, and SQLite's count of changed rows is 0.
     Unchanged,
     Changed,
-    /// It has ended the transaction, and no entry follows.
+    /// The statement has ended the transaction without a log entry.
     Ended,
-    /// It has committed pages. Their entry follows those of the base, and fails with them.
+    /// The statement has committed pages. Their log entry follows the entries of the base, and fails if those fail.
     Committed,
 }
 
@@ -47,19 +47,21 @@ pub enum EarlyOutcome {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum EarlyStep {
     Continue,
-    /// Ask again when the base has ended.
+    /// Ask again when the base has been applied or lost.
     Wait,
     /// Roll back, and answer "not leader".
     #[default]
     Refuse,
 }
 
-/// A shared entry waits in the leader's memory and dies with it. So no answer that reaches a program may rest on one.
+/// Returns true if the base of such a transaction may be in a shared entry. That entry waits in the leader's memory and is lost
+/// with the leader, so no answer that reaches a program may depend on it.
 pub fn may_share(mode: EarlyMode) -> bool {
     mode != EarlyMode::Pipelined
 }
 
-/// Call it before a statement runs, and before it is answered.
+/// Decides whether a statement continues, waits for the base or is refused. Call it before the statement runs, and again before
+/// the statement is answered.
 pub fn next_step(mode: EarlyMode, base: BaseState, statement: EarlyStatement, outcome: EarlyOutcome) -> EarlyStep {
     let waits = match (outcome, statement) {
         (EarlyOutcome::NotRun, EarlyStatement::Other) => true,

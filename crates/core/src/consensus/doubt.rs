@@ -174,10 +174,11 @@ impl Doubt {
     /// before it votes again. The peers are the other voters. If there is no other voter, they are the non-voting replicas
     /// (stand-bys).
     ///
-    /// All members are peers if one of them may have got its vote in a lost entry, and may have the last copy of a write. Beside
-    /// two voters, this member's loss suffices for that. More voters would have to lose the write twice, so it takes evidence
-    /// (`distrusts_roles`). Otherwise an absent spare would stop a cluster after a power loss. cluster.yaml lacks such a vote only
-    /// if that file was lost or set back too, or if a release before 0.9 wrote it.
+    /// All members are peers if one of them may have become a voter in a lost entry, and may have the last copy of a write. With
+    /// only one other voter, this member's loss alone makes that possible. With more voters, two of them would have to lose the
+    /// write, so all members are asked only with evidence (`distrusts_roles`). Otherwise an absent spare would stop a cluster after
+    /// a power loss. cluster.yaml lacks such a voter only if that file was lost or set back too, or if a release before 0.9 wrote
+    /// it.
     ///
     /// `members` must combine the member lists from the log and from cluster.yaml, because the log may have lost membership
     /// changes.
@@ -243,8 +244,9 @@ impl Doubt {
         term_beyond(self.last_term, heard).filter(|_| self.has_leapt && heard >= term)
     }
 
-    /// Returns true if this answer of the leader of `term` makes an election necessary. A leader of this library would have sent
-    /// a report. A refusal with an ordinary term answers no question: members send one to make raft open a connection.
+    /// Returns true if this answer of the leader of `term` makes an election necessary. A leader of this library would have sent a
+    /// report. A refusal with an ordinary term is no answer to a `Question`: members send such a refusal to make raft open a
+    /// connection.
     pub fn deposes_leader(&self, term: u64, answered_term: u64, granted: bool) -> bool {
         !granted && is_question(answered_term, 0) && self.needs_new_term(term)
     }

@@ -102,7 +102,8 @@ impl Election {
         (self.evidence, self.has_successor) = (evidence, false);
     }
 
-    /// Ends the attempts once a new leader is known. A late attempt would restart the election of that leader's transfer.
+    /// Ends this node's election attempts once a new leader is known. If that leader transfers its leadership, a late attempt
+    /// would restart the transfer's election.
     pub(super) fn note_leader(&mut self, cluster: &Cluster) {
         // A deposed leader notes its loss when it already has its successor's term.
         let is_new = cluster.standing.term > self.lost_in || self.lost_leader == cluster.standing.id;

@@ -9,6 +9,7 @@ pub struct Fingerprint {
     pub index: u64,
     /// The log index of the last applied commit, or 0 if that commit came with a snapshot.
     pub changed: u64,
-    /// Whether the transaction has the write lock. Otherwise this describes the applied state, which may still change.
+    /// Whether the transaction has the write lock. Otherwise the fingerprint describes the applied state, which may
+    /// still change.
     pub has_lock: bool,
 }

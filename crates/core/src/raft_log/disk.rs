@@ -58,12 +58,13 @@ pub trait File: Send {
         Ok(())
     }
 
-    /// Returns true if another program has deleted, moved or shortened this result of `Disk::allocate`. Reads only caches.
+    /// Returns true if another program has deleted, moved or shortened this file, which must come from `Disk::allocate`.
+    /// Reads only the kernel's caches.
     fn is_deleted_or_cut(&self) -> bool {
         false
     }
 
-    /// Reads the beginning of a result of `Disk::allocate`. No write may follow.
+    /// Reads the beginning of this file, which must come from `Disk::allocate`. No write may follow.
     fn read_back(&self, into: &mut [u8]) -> io::Result<()> {
         self.read_at(into, 0)
     }

@@ -14,9 +14,9 @@ pub(super) const PACKED: &str = "format-2";
 pub(super) const TEXT: &str = "The log is packed, which needs libdqlitepy 0.8.0 or later. To go back, start that release once with \
                                DQLITEPY_PACKED_LOG=0. Do not remove this folder: an earlier release would drop the log's writes.\n";
 
-/// A text file that accompanies the mark. dqlite sets its last closed segment aside if it cannot read it, together with the mark. It
-/// takes this name for a later segment, behind a gap, and then fails without moving anything. A real name has 16 digits, so the
-/// log store ignores the file.
+/// The name of a text file that accompanies the mark. If dqlite cannot read its last closed segment, it sets that segment and the mark
+/// aside. But dqlite takes this name for a later segment, behind a gap, and then fails without moving anything. A real segment's name
+/// has numbers of 16 digits, so the log store ignores the file.
 pub const GUARD: &str = "999999999999999-999999999999999";
 pub(super) const GUARD_TEXT: &str = "This file keeps go-dqlite from dropping the packed log of libdqlitepy. Do not remove it while the \
                                      folder open-0 exists. To go back, start libdqlitepy once with DQLITEPY_STORAGE=memory.\n";

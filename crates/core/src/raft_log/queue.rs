@@ -98,7 +98,8 @@ pub struct Queue<A> {
     ended: VecDeque<(A, i32)>,
     /// Whether the owner is still reporting refused appends. Raft's log in memory has their entries until then.
     is_refusing: bool,
-    /// The owner copies `LogStore::refuses_commands` here. Other entries pass, because a new leader needs one to serve reads.
+    /// The owner copies `LogStore::refuses_commands` here. Entries other than commands are still written, because a new leader
+    /// needs such an entry to serve reads.
     pub refuses_commands: bool,
 
     changes: VecDeque<Change>,

@@ -40,13 +40,15 @@ impl LogStore {
         self.disk.rename(from, to).map(|()| self.note_size(to, size))
     }
 
-    /// Removes a closed segment or a snapshot's file, which `any_recent_file` must not miss then.
+    /// Removes a closed segment or a snapshot's file. Forgets its size first, so that the file's absence does not count as a
+    /// loss.
     pub(super) fn remove_file(&self, name: &str) -> io::Result<()> {
         self.watch.sizes.lock().remove(name);
         self.disk.remove(name)
     }
 
-    /// Tests the names of the snapshots, and of the closed segments that do not end before the newest one.
+    /// Returns true if `test` holds for the name of a snapshot, or of a closed segment that does not end before the newest
+    /// snapshot.
     pub fn any_recent_file(&self, test: impl Fn(&str) -> bool) -> bool {
         let mut snapshot = 0;
         // Snapshots come first, and then the segments from the newest.
@@ -77,7 +79,8 @@ impl LogStore {
         Ok(())
     }
 
-    /// Segments behind the snapshot at `index` may have got their names since `names` was listed.
+    /// Forgets the sizes of the files that are not in `names`. Keeps those of the segments after the snapshot at `index`, because
+    /// these segments may have been closed since `names` was listed.
     pub(super) fn forget_sizes(&self, names: &[String], index: u64) {
         let names = BTreeSet::from_iter(names);
         let is_later =
@@ -92,7 +95,8 @@ impl LogStore {
         self.watch.finished.store(counter, SeqCst);
     }
 
-    /// Returns an open segment that another program has put back after the node had replaced it. A start takes it for damage.
+    /// Returns the name of an open segment that another program has put back after the node had replaced it. A start would take
+    /// that file for damage.
     pub fn returned_segment<'a>(&self, names: &'a [String]) -> io::Result<Option<&'a str>> {
         let finished = self.watch.finished.load(SeqCst);
         for name in names {
@@ -101,7 +105,7 @@ impl LogStore {
                 && if_found(self.disk.size(name))?.is_some_and(|size| size >= format.len() as u64)
             {
                 self.disk.open(name, Access::Read)?.read_at(&mut format, 0)?;
-                // A start removes a blank one.
+                // A blank segment is harmless, because a start removes it.
                 if format != [0; 8] {
                     return Ok(Some(name));
                 }
@@ -131,7 +135,7 @@ impl LogStore {
     /// Returns the first damage that a start would find in the log or the snapshots, and updates `has_lost_files`.
     pub fn survey(&self, files: &dyn Files, list: impl Fn() -> io::Result<Vec<String>>) -> io::Result<Option<Problem>> {
         let look = || self.first_damage(files, &self.recorder.recorded(), &list()?);
-        // A healthy node's jobs never wait for a survey, unless they have disturbed its first look.
+        // The first look takes no lock, so a healthy node's jobs wait for a survey only if they have disturbed that look.
         if !self.has_lost_files() && matches!(look(), Ok(None)) {
             return Ok(None);
         }
@@ -179,7 +183,7 @@ impl LogStore {
             let votes = votes::read(files, true, &manifest);
             votes.error.map_or(Ok(!votes.problems.is_empty()), Err)
         };
-        // The event loop needs the lock to vote.
+        // Checks without the lock first, because the event loop needs the lock to vote.
         if !is_lost()? {
             return Ok(false);
         }

@@ -36,7 +36,8 @@ pub enum Job {
     Prepare(u64, Result<OpenSegment, ErrorKind>),
     /// Removes segments that were never written to.
     Discard(Vec<OpenSegment>),
-    /// Fails, and so do the waiting appends. Raft survives a refusal only if it comes later than its request.
+    /// This job fails, and so do the waiting appends. A job reports the refusal because Raft survives it only after the call that
+    /// requested the append has returned.
     Refuse,
     Finish(Option<OpenSegment>),
     /// Removes the entries from this index on.
@@ -137,7 +138,7 @@ impl LogStore {
         if self.rescue(segment, &closed).is_err() {
             self.note_lost_files();
             if self.close_remains(segment, &name).is_err() {
-                // A file that keeps its name fails the check (`returned_segment`).
+                // If the file cannot be renamed, `returned_segment` reports it.
                 let _ = self.set_aside(segment, &name);
                 return self.disk.sync();
             }
@@ -152,7 +153,7 @@ impl LogStore {
         if entries::read(&bytes).1 != bytes.len() {
             return Err(ErrorKind::InvalidData.into());
         }
-        // People delete these files when the disk is full.
+        // Frees the segment's unused space first, because people tend to delete these files when the disk is full.
         segment.file.set_len(segment.used as u64)?;
         self.create(closed, |draft| draft.write([&bytes[..]]))
     }
@@ -166,7 +167,7 @@ impl LogStore {
         if count == 0 {
             return Ok(());
         }
-        // The name may have passed to a copy from another time.
+        // The file with this name may be a copy from another time, and not the open segment.
         if segment.beginning(end)? != bytes[..end] {
             return Err(ErrorKind::InvalidData.into());
         }
@@ -174,8 +175,8 @@ impl LogStore {
         self.close_segment(&*self.disk.open(name, Access::Write)?, end, name, &closed)
     }
 
-    /// Keeps a file that may still have entries, without a descriptor or a buffer. Under its own name it would stop a start even
-    /// after the next snapshot.
+    /// Renames a file that may still have entries, which keeps them without a descriptor or a buffer. Under its original name the
+    /// file would prevent a start even after the next snapshot.
     fn set_aside(&self, segment: &OpenSegment, name: &str) -> io::Result<()> {
         let aside = format!("corrupt-{}-{name}", segment.first);
         match if_found(self.disk.size(&aside))? {

@@ -17,7 +17,7 @@ impl LogStore {
         let has_guard = if_found(self.disk.size(GUARD))?.is_some();
         if packs {
             if !has_guard {
-                // Only its name counts, so the text needs no sync.
+                // Only the guard's name matters, so its text needs no sync.
                 self.disk
                     .open(GUARD, Access::Create)?
                     .write_at(&[GUARD_TEXT.as_bytes()], 0)?;

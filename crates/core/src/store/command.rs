@@ -129,7 +129,8 @@ pub fn is_intact(entry: &[u8]) -> bool {
     is_intact_given(entry, &[])
 }
 
-/// Like `is_intact`, for a caller that has computed the XXH3 hashes of the entry's pages. It judges the pages as they were then.
+/// Like `is_intact`, for a caller that has computed the XXH3 hashes of the entry's pages. The result applies to the pages as they
+/// were when they were hashed.
 pub(crate) fn is_intact_given(entry: &[u8], known: &[u64]) -> bool {
     let matches = |command: Command<'_>| command.verify(command.hashes(known)).is_ok();
     !is_sealed(entry) || Command::decode(entry).is_ok_and(|command| command.is_some_and(matches))

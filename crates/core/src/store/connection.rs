@@ -41,7 +41,8 @@ pub struct Connection {
     /// Whether the connection also sees transactions that Raft has not committed yet. This lets it start a write without waiting
     /// for those transactions.
     is_behind: bool,
-    /// The last of those transactions, for as long as the answers of an early transaction depend on it.
+    /// The last pending transaction that an early transaction builds on. It is kept while the early transaction's answers depend
+    /// on it.
     base: Option<Arc<Transaction>>,
     has_write_lock: bool,
     /// The checksum of `view`, once it has been computed under the present write lock.
@@ -177,7 +178,8 @@ impl Connection {
             return self.first_page.is_some() || is_readable(view);
         }
         let view = self.database.inner.lock().view(false);
-        // SQLite has this version in its cache, so nothing needs verifying. It reads the page only after it has shrunk that cache.
+        // SQLite has this version in its cache, so nothing needs verifying. SQLite reads the page again only after shrinking that
+        // cache.
         let is_known = self.first_page.is_some() && view.id_and_size() == self.cached;
         let is_cached = || {
             view.tree()

@@ -19,11 +19,11 @@ const MOST_KEPT: usize = (64 << 20) / PAGE_SIZE;
 /// The same maximum for the blocks (256 MiB) that the earlier versions keep in the page file.
 const MOST_SLOTS: usize = (256 << 20) / PAGE_SIZE;
 
-/// A version that a client may be reading outlasts these two maxima for so long after it was replaced or last read. Otherwise one
-/// VACUUM of a larger database would end all its reads, however short.
+/// How long a version that a client may be reading is kept beyond `MOST_KEPT` and `MOST_SLOTS`, after it was replaced or last read.
+/// Otherwise one VACUUM of a larger database would end all its reads, however short.
 const GRACE: Duration = Duration::from_secs(15);
 
-/// Meanwhile a database may exceed the maxima by this multiple of its size, which allows a rewrite and the VACUUM after it.
+/// During `GRACE`, a database may exceed the maxima by this multiple of its size, which allows a rewrite and the VACUUM after it.
 const COPIES_IN_GRACE: usize = 2;
 
 /// The maximum number of changed pages that are listed for a client. If more have changed, the client drops its whole cache.

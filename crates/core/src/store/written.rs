@@ -205,7 +205,8 @@ pub struct Transaction {
     /// Whether the transaction restores the database from a backup. If so, the next backup cannot be incremental.
     pub(super) replaces: bool,
     pub(super) demand: Demand,
-    /// Is set, under the lock of its database, when it leaves the pending ones because its entry was applied.
+    /// Whether the transaction's entry was applied. It is set under the database's lock, when the transaction leaves the pending
+    /// list.
     pub(super) is_applied: AtomicBool,
 }
 

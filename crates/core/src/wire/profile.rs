@@ -17,7 +17,7 @@ const MARK: u64 = u64::from_le_bytes(*b"profile?");
 const SHARING_MARK: u64 = u64::from_le_bytes(*b"sharing?");
 /// The magic value with which a LEADER request asks for the node's note.
 const NOTE_MARK: u64 = u64::from_le_bytes(*b"comment?");
-/// The same, and the node also tests its disk with a write.
+/// Like `NOTE_MARK`, and also asks the node to test its disk with a write.
 const CHECK_MARK: u64 = u64::from_le_bytes(*b"restart?");
 
 const NEW: u64 = 1;

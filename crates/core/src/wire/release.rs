@@ -6,7 +6,7 @@ use std::fmt;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Release(pub u16, pub u16);
 
-/// The oldest release with which this one works. Raise it when the code for that release is deleted.
+/// The oldest release with which this library works. Raise it when the code for that release is deleted.
 const OLDEST_PEER: Release = Release(0, 9);
 
 /// The first release that a profile reveals. All earlier ones count as `UNKNOWN`.

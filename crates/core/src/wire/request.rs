@@ -32,7 +32,7 @@ pub enum When {
     BeginsWhole = 5,
     /// Like `AfterSuccess`, also for queries and after their rows. The leader keeps a copy of the answer.
     InWhole = 6,
-    /// The same for COMMIT, which runs only if its receipt can hold those answers.
+    /// Like `InWhole`, for COMMIT, which runs only if its receipt can hold the answers that the leader has kept.
     EndsWhole = 7,
 }
 

@@ -2,7 +2,8 @@
 
 use super::cursor::{Cursor, Malformed, put_text, put_u64};
 
-/// With texts of these many bytes, a setup fits into GLUE_PROFILE_SIZE after the longest note, and has 700 bytes for its settings.
+/// The size limits of two texts, in bytes. With these limits a setup fits into GLUE_PROFILE_SIZE after the longest note, and has
+/// 700 bytes for its settings.
 const LONGEST_LIST: usize = 2500;
 const LONGEST_PROBLEM: usize = 1000;
 

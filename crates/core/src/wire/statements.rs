@@ -40,7 +40,8 @@ impl Totals {
         self.held = self.held.saturating_add(more.held);
     }
 
-    /// Returns the time for which the line is to blame. A wait is the fault of the lock's holder.
+    /// Returns the time that is attributed to this line. A wait for the write lock is attributed to the lock's holder
+    /// instead.
     #[inline]
     pub fn cost(&self) -> u64 {
         self.time.saturating_sub(self.waited).max(self.held)

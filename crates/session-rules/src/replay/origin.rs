@@ -40,7 +40,8 @@ impl Origin {
     }
 }
 
-/// Returns the fingerprint to keep after another answer inside a transaction. The first one under the write lock stays.
+/// Returns the fingerprint to keep after another answer inside a transaction. The first fingerprint under the write lock is never
+/// replaced.
 pub fn kept_fingerprint(known: Option<Fingerprint>, reported: Option<Fingerprint>) -> Option<Fingerprint> {
     known.filter(|it| it.has_lock).or(reported).or(known)
 }

@@ -8,7 +8,7 @@ const AT: usize = 7;
 const RESET: u8 = 1;
 const RESET_DESCRIBES: u8 = 2;
 const COUNT_CHANGES: u8 = 4;
-/// The unit of three bits with the size of a first part.
+/// The lowest of the three bits that hold the level of `shorten_first_part`.
 const FIRST_PART: u8 = 8;
 const OF_WORKER: u8 = 64;
 
@@ -30,7 +30,8 @@ impl Conn {
     }
 
     /// Asks that the next query's first part end after `128 << level` bytes of rows, for a level of 1 to 7. Returns true if the node
-    /// will then wait for `ask_for_more` or `stop_rows`. That is a further round trip, so results over TCP stay as they are.
+    /// will then wait for `ask_for_more` or `stop_rows`. Continuing costs a further round trip, so results over TCP are never
+    /// shortened.
     pub fn shorten_first_part(&mut self, level: u8) -> bool {
         let shortens = level != 0 && self.stops_reads && !self.stream.is_tcp() && !self.has_request_ahead();
         if shortens {

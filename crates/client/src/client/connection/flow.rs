@@ -26,7 +26,8 @@ impl Conn {
         self.write_queued(STOP.name(), deadline)
     }
 
-    /// Discards the answer to `stop_rows`. That of another host is read with the next request, which saves a round trip.
+    /// Discards the answer to `stop_rows`. If the node is on another host, the answer is read with the next request, which saves
+    /// a round trip.
     pub fn forget_stop(&mut self, deadline: Instant) -> Result<(), Broken> {
         self.awaits_empty = self.is_distant();
         if self.awaits_empty {
@@ -39,7 +40,7 @@ impl Conn {
     #[cold]
     pub(super) fn skip_empty(&mut self, deadline: Instant) -> Result<(), Broken> {
         self.awaits_empty = false;
-        // Deferred requests were sent later.
+        // The deferred requests were sent after the INTERRUPT, so their answers must not be read first.
         let deferred = std::mem::take(&mut self.deferred.unanswered);
         let reason = match self.answer(STOP.name(), deadline)? {
             Response::Empty => {

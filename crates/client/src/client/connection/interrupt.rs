@@ -244,7 +244,7 @@ impl WakeSlot {
         Ok(())
     }
 
-    /// Follows two idle sessions that have exchanged their connections.
+    /// Swaps the watched connections of two slots, after their idle sessions have exchanged connections.
     pub fn exchange_watched(&self, other: &Self) {
         let own = std::mem::take(&mut self.state.lock().wakers);
         let others = std::mem::replace(&mut other.state.lock().wakers, own);

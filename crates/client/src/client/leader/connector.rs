@@ -142,7 +142,7 @@ impl Connector {
         self
     }
 
-    /// Lets `dial` connect to the shared node first. It returns None unless this process runs that node.
+    /// Makes the connector try `dial` first for the shared node. `dial` returns None unless this process runs that node.
     pub fn preferring(mut self, dial: impl Fn() -> Option<Stream> + Send + Sync + 'static) -> Self {
         self.dialer.inside = Some(Arc::new(dial));
         self

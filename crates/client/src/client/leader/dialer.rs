@@ -53,13 +53,13 @@ pub trait Local: Send + Sync {
 pub struct Dialer {
     pub(super) local: Option<Arc<dyn Local>>,
     pub(super) contacts: Arc<Contacts>,
-    /// The cluster of the last leader that was accepted. That of the local node takes precedence.
+    /// The cluster of the last leader that was accepted. The local node's cluster takes precedence.
     pub(super) cluster: Arc<Mutex<Option<ClusterId>>>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) tls: Option<Arc<Tls>>,
     /// The address of the node that this process shares through its directory.
     pub(super) shared: Option<Arc<str>>,
-    /// Connects to that node if another handle of this process runs it.
+    /// Connects to the shared node if another handle of this process runs that node.
     pub(super) inside: Option<Arc<dyn Fn() -> Option<Stream> + Send + Sync>>,
     /// The default interrupt handle for blocking operations on the opened connections.
     pub(super) call: Arc<WakeSlot>,

@@ -1,7 +1,7 @@
 //! Describes the cluster that a client expects because it has got its addresses from a data directory.
 //!
-//! Unlike a pinned id, the user has not asked for this check. So it accepts all that the directory's cluster can become: the
-//! result of a recovery, and a cluster whose running members report no id.
+//! Unlike a pinned id, the user has not asked for this check. So the check accepts every cluster that the directory's cluster can
+//! become: the result of a recovery, and a cluster whose running members report no id.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -98,8 +98,8 @@ impl Expected {
         }
     }
 
-    /// Fails unless the node belongs to the expected cluster, or to one that a recovery has made of it. That recovery must have
-    /// replaced the member at `listed`, because a former member's host may run a copy that was recovered for a drill.
+    /// Fails unless the node belongs to the expected cluster, or to a cluster that was recovered from the expected one. The recovery
+    /// must have replaced the member at `listed`, because a former member's host may run a copy that was recovered for a drill.
     pub(super) fn check(&self, node: &Identity, listed: Option<&str>) -> Result<()> {
         let Some(Membership { cluster, .. }) = self.get() else {
             return Ok(());
@@ -140,7 +140,8 @@ impl Expected {
         )))
     }
 
-    /// The search for the leader continues only if the expectation can change.
+    /// Returns the error kind for a node of another cluster. The search for the leader continues only if the expected cluster can
+    /// change.
     fn kind_of_refusal(&self) -> Kind {
         match self {
             Self::Fixed(_) | Self::Lone(..) => Kind::Misuse,

@@ -109,7 +109,7 @@ impl Inquirer {
             Some(leader) if leader == address || (is_listed && node.claims_to_lead) => {
                 self.accept(conn, leader, &node, deadline).map(Answer::Leads)
             }
-            // It must not count as a voter that answers.
+            // A node of another cluster must not count as a voter that answers.
             _ if ours.zip(node.cluster_id()).is_some_and(|(ours, its)| ours != its) => {
                 Err(Error::internal("belongs to another cluster"))
             }

@@ -17,7 +17,7 @@ pub const UPGRADE_ADVICE: &str =
 pub struct Introduction {
     /// The leader's address, if the node knows one.
     pub leader: Option<String>,
-    /// True if the node says that it is that leader. go-dqlite does not say it.
+    /// True if the node says that it is the leader itself. go-dqlite never says so.
     pub claims_to_lead: bool,
     /// The node's description of itself. None if the node sends none, as with go-dqlite.
     pub profile: Option<Profile>,
@@ -29,8 +29,8 @@ impl Introduction {
         self.identity.as_ref().map(|identity| identity.id)
     }
 
-    /// Fails if the node runs a release with which this one does not work. go-dqlite has no profile, and passes. The message
-    /// follows the node's address.
+    /// Fails if the node runs a release that is incompatible with this library. go-dqlite has no profile, and passes. The error's
+    /// text is worded to follow the node's address.
     pub fn check_release(&self) -> Result<()> {
         match self.profile.as_ref().and_then(|it| it.compatibility.conflict()) {
             Some(conflict) => Err(Error::misuse(conflict).with_detail(Detail::Incompatible)),

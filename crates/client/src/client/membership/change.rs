@@ -108,7 +108,7 @@ pub(super) fn move_lead(connector: &Connector, leader: &str, heirs: &[u64], dead
 }
 
 /// Like `move_lead`, but repeats a refused transfer while an heir votes and answers, because a member takes no part in elections
-/// just after its start. The time for that counts from `began`.
+/// just after its start. The time limit for these repetitions counts from `began`.
 pub(super) fn offer_lead(
     connector: &Connector,
     leader: &str,

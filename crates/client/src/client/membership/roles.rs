@@ -192,8 +192,8 @@ fn spread(peers: &[Peer], voters: &[&Peer]) -> Option<Change> {
     promote(Role::Voter, candidates, voters)
 }
 
-/// Returns a promotion on a host without a voter, if another host of its failure domain has several. A later change demotes the
-/// surplus voter.
+/// Plans a promotion on a host without a voter, if another host of the same failure domain has several voters. A later change
+/// demotes the surplus voter.
 fn separate(peers: &[Peer], voters: &[&Peer]) -> Option<Change> {
     let crowded = domains(voters.iter().copied().filter(|peer| crowd(peer, voters).1 > 1));
     let mut candidates = reserves(peers);

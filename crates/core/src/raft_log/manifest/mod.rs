@@ -9,8 +9,9 @@
 //! and version 0.2 of this library change the directory without updating the manifest, but they delete `.probe` at startup. So once
 //! another version has used the directory, only the recorded end of the log counts.
 //!
-//! A log that has lost its end looks whole, so the loss of that record is damage too. The first and the last line both state the
-//! end, and two other files show that there was a manifest. docs/reference/data-directory.md describes the format.
+//! A log that has lost its last entries looks whole, so losing the record of its end is damage too. The first and the last line
+//! both state the end, and two other files (`WITNESSES`) show that there was a manifest. docs/reference/data-directory.md describes
+//! the format.
 
 pub(super) mod recorder;
 
@@ -28,11 +29,12 @@ pub const MANIFEST: &str = "manifest";
 const TOKEN: &str = ".probe";
 /// The node writes this file only while it has a token.
 const COPY: &str = "info.yaml.copy";
-/// The files that are written only when the manifest is durable, and so show that a missing one is lost.
+/// The files that are written only when the manifest is durable. If one of them exists, a missing manifest has been lost.
 pub const WITNESSES: [&str; 2] = [COPY, TOKEN];
 /// What has to be removed, in this order, for a start to accept the log as it is.
 pub const EVIDENCE: [&str; 3] = [COPY, TOKEN, MANIFEST];
-/// Precedes the token of a release that never leaves `WITNESSES` without a manifest. Releases before 0.9 take it for a sign.
+/// Precedes the token in `.probe` if the release never leaves `WITNESSES` without a manifest. Releases before 0.9 parse this
+/// character as the number's sign.
 const PROMISE: &str = "+";
 
 /// The size of a manifest line in bytes. It divides the sector size, so a power loss cannot leave a line half written.
@@ -53,7 +55,7 @@ fn hexadecimal(line: &[u8]) -> Option<u32> {
     u32::from_str_radix(str::from_utf8(line).ok()?.strip_suffix('\n')?, 16).ok()
 }
 
-/// Returns the token with which a manifest was written. A damaged line yields one too, so two lines have to agree.
+/// Returns the token with which a manifest was written. A damaged line yields a token too, so two lines have to agree.
 fn token_of_lines(bytes: &[u8]) -> Option<u32> {
     let token = |line: &[u8]| {
         let (text, sum) = line.split_at(LINE - 9);
@@ -187,7 +189,8 @@ pub struct Manifest {
     /// The parsed lines of the manifest file. Each line states one fact about Raft's files. None marks a line that is damaged or
     /// was lost in a power failure. Empty if the lines have another token than `.probe`.
     lines: Vec<Option<Fact>>,
-    /// The end that lines with another token record. Another engine may have changed any file, but has kept all committed entries.
+    /// The log's end according to lines with another token. Another engine may have changed any file, but has kept all committed
+    /// entries.
     former_end: u64,
     /// The token in `.probe`, unless the lines have another one.
     token: Option<u32>,
@@ -198,18 +201,19 @@ pub struct Manifest {
 /// The state of the record of the log's end.
 #[derive(Debug, Default)]
 enum Record {
-    /// Nothing shows that the directory had one.
+    /// Nothing shows that the directory ever had this record.
     #[default]
     Absent,
     Readable,
-    /// A release before 0.9 has left none. It does so on a full disk and in a repair, which cannot be told from a loss.
+    /// A release before 0.9 has left no record. Such a release omits the record on a full disk and in a repair, and these cases
+    /// cannot be told from a loss.
     Omitted,
     Lost(io::Error),
 }
 
 impl Manifest {
     pub fn read(files: &dyn Files) -> Self {
-        // The witnesses come first, because a running node writes them last.
+        // The witnesses are read before the manifest, because a running node writes them after the manifest.
         let has_copy = !matches!(if_found(files.size(COPY)), Ok(None | Some(0)));
         let probe = if_found(files.read(TOKEN));
         let may_have_witness = has_copy || probe.is_err();

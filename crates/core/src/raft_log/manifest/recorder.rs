@@ -202,7 +202,7 @@ impl Recorder {
             }
         }
         drop(facts);
-        // Only this process still knows the end, if the file was deleted meanwhile.
+        // If the manifest was deleted meanwhile, only this process still knows the log's end.
         let _ = self.restore();
     }
 
@@ -264,7 +264,7 @@ impl Recorder {
             return self.establish(stored, &wanted);
         }
         let file = match self.disk.open(MANIFEST, Access::Write) {
-            // Not with each write, because somebody may be emptying the whole directory.
+            // Only a durable write creates a missing manifest again, because somebody may be emptying the whole directory.
             Err(error) if error.kind() == ErrorKind::NotFound && syncs => {
                 return self.establish(stored, &wanted);
             }

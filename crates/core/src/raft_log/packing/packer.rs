@@ -21,14 +21,15 @@ const KEPT_BUFFER: usize = 512 << 10;
 /// Recognizes bulk writes. Their pages are new, so packing them would add half to their processor time, and save little.
 #[derive(Default)]
 struct Bulk {
-    /// The large commands since the last one that was worth packing, modulo `ROUND`.
+    /// The number of large commands since the last one that was worth packing, modulo `ROUND`.
     count: usize,
 }
 
 impl Bulk {
     /// The bytes above which a command is large. Ordinary transactions stay below, and gain most from packing.
     const LARGE: usize = 16 * PAGE_SIZE;
-    /// Only the first `TRIED` of each `ROUND` large commands are packed. One is too few, because it may only fill the slots.
+    /// Only the first `TRIED` of each `ROUND` large commands are packed. One try is too few, because the first command may only fill
+    /// the slots.
     const TRIED: usize = 2;
     const ROUND: usize = 32;
 
@@ -186,7 +187,7 @@ mod tests {
                 .store(LogEntry { term, kind, data }, &mut into, 0)
                 .map(|it| it.0.kind)
         };
-        // Bytes 2 and 3 say that there is a seal. The others of the first word belong to it, or to the command's type.
+        // Bytes 2 and 3 say that there is a seal. The other bytes of the first word belong to the seal, or to the command's type.
         let head = sealed.len() - pages.len() * PAGE_SIZE;
         for at in (4..head).chain((head..sealed.len()).step_by(128)) {
             let (mut packer, mut flipped) = (Packer::default(), sealed.clone());

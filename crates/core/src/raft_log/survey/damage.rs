@@ -41,7 +41,7 @@ pub fn data(snapshots: &[Snapshot], segments: &[&Segment], manifest: &Manifest) 
     problems
 }
 
-/// Returns a problem if nothing records where the log has to end, although something did.
+/// Returns a problem if the manifest's record of the log's end is lost, or if an earlier release has omitted the manifest.
 pub fn of_manifest(manifest: &Manifest) -> Option<Problem> {
     const RESULT: &str = "so nothing shows whether the log still has its newest writes";
     if manifest.is_omitted() {

@@ -34,7 +34,8 @@ fn data(index: u64) -> Vec<u8> {
     command("a", &[(2, [index as u8; PAGE_SIZE])])
 }
 
-/// Returns a directory and its last index. By the seed, the end is in an open segment, a closed one or a leader's snapshot.
+/// Returns a directory and its last index. The seed decides whether the log's end is in an open segment, a closed one or a
+/// leader's snapshot.
 fn written(seed: u64, packs: bool) -> (SimulatedDisk, u64) {
     let image = World::new(0).disk.state.lock().image.clone();
     let disk = SimulatedDisk::new(image, 3 * PAGE_SIZE, Random::at(seed));
@@ -106,7 +107,7 @@ fn run(seed: u64, packs: bool) -> Verdict<usize> {
                 let mut entries = (loaded.start.first_index..).zip(loaded.entries());
                 loaded.start.next_index == last + 1 && entries.all(|(index, it)| index == 1 || it.data == data(index))
             }
-            // These leave the record of the end readable, so a refusal would be needless.
+            // These faults leave the record of the end readable, so a refusal would be needless.
             Err(_) => !case
                 .iter()
                 .all(|fault| fault.0 == ".probe" || *fault == (MANIFEST, Harm::Flip)),

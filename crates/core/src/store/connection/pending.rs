@@ -30,7 +30,8 @@ impl Connection {
         self.base = view.and_then(|view| view.pending.last().cloned());
     }
 
-    /// Returns what has become of those transactions. The last one is applied only after all the others.
+    /// Returns the state of the pending transactions that `watch_base` has remembered. Checking the last one suffices, because
+    /// it is applied after all the others.
     pub fn base_state(&self) -> BaseState {
         let inner = self.database.inner.lock();
         match self.base.as_ref().filter(|base| !base.is_applied.load(Relaxed)) {
