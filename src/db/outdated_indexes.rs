@@ -38,7 +38,7 @@ const NOTE: &str = "like-indexes";
 const CHECKED_WITH: &str = "3.55/";
 /// Takes the place of a name, and stands for all databases that existed at the upgrade.
 const ALL: &str = "/";
-/// Takes the place of a name in the queue, and stands for the question whether a new node has joined members of go-dqlite.
+/// Replaces a database's name in the queue, and requests a check whether a new node has joined members that run go-dqlite.
 const JOINED: &str = "//";
 /// Takes the place of a name, and says that go-dqlite has written the databases for which `ALL` will stand.
 const FROM_GO_DQLITE: &str = "/go-dqlite";
@@ -125,7 +125,7 @@ impl OutdatedIndexes {
             return self.check(database, deadline.min(Instant::now() + SHORT));
         }
         let (checks, database) = (Arc::clone(self), database.to_owned());
-        // Without a thread the next session checks them.
+        // If no thread can start, the next session checks the database.
         let _ = sys::spawn("dqlite-indexes", move || checks.check(&database, deadline));
     }
 
@@ -175,7 +175,7 @@ impl OutdatedIndexes {
             let is_mixed = || has_go_dqlite_member(&connector, deadline);
             match database {
                 JOINED if is_mixed()? => {
-                    // Those members may be removed instead of upgraded.
+                    // The members that run go-dqlite may be removed instead of upgraded, so this evidence has to be recorded now.
                     let _ = fs::remove_file(&self.note.0);
                     self.note.add_durably(FROM_GO_DQLITE);
                     self.postpone(ALL);
@@ -285,7 +285,7 @@ impl Note {
         let _ = self.write(name);
     }
 
-    /// For evidence that a later start cannot find again.
+    /// Like `add`, but syncs the file. Use it for evidence that a later start cannot find again.
     fn add_durably(&self, name: &str) {
         if let Err(error) = self.write(name).and_then(|file| file.sync_all()) {
             log::warn(format_args!(
@@ -304,7 +304,7 @@ impl Note {
         if !self.has(name) {
             let text = with_checksum(&format!("{}{CHECKED_WITH}{name}\n", self.read()));
             file.write_all(text.as_bytes())?;
-            // Truncated last, so that readers do not find it empty.
+            // The file is truncated after the write, so that readers never find it empty.
             file.set_len(text.len() as u64)?;
         }
         Ok(file)

@@ -14,8 +14,8 @@ use crate::fork::PerProcess;
 use crate::sys;
 
 const INTERVAL: Duration = Duration::from_millis(20);
-/// A call ends when so many polls have found its flag set. A healthy cluster answers before that, so the program gets the outcome
-/// of its commit, and the connection stays open.
+/// A call ends when this many polls have found its flag set. A healthy cluster answers sooner, so the program gets the outcome of
+/// its commit, and the connection stays open.
 const SIGHTINGS: u32 = 2;
 
 /// Returns true if the program has interrupted its statement. Any thread may call it, but only during `heeding`.
@@ -42,12 +42,13 @@ struct Poller {
 #[derive(Default)]
 struct State {
     waiting: Vec<(Arc<WakeSlot>, Call)>,
-    /// Whether a wait has begun since the last poll. The thread then keeps its rhythm, so that a busy program need not wake it.
+    /// Whether a wait has begun since the last poll. The thread then continues to poll, so that a busy program need not wake it
+    /// for each wait.
     was_needed: bool,
     has_thread: bool,
 }
 
-/// A thread whose variables are gone has no call.
+/// Replaces this thread's call, and returns the previous one. Returns None if the thread's local variables have been destroyed.
 fn exchange(call: Option<Call>) -> Option<Call> {
     CALL.try_with(|it| it.replace(call)).ok().flatten()
 }
@@ -61,21 +62,21 @@ impl Drop for Outer {
     }
 }
 
-/// Runs `body`, whose waits end if `flag` is set. Also returns whether that has happened.
+/// Runs `body`, whose waits end if `flag` is set. Also returns whether the flag has interrupted the call.
 pub(crate) fn heeding<T>(flag: Option<Flag>, body: impl FnOnce() -> T) -> (T, bool) {
     let _outer = Outer(exchange(flag.map(|flag| Call { flag, sightings: 0 })));
     let result = body();
     (result, exchange(None).is_some_and(|it| it.sightings >= SIGHTINGS))
 }
 
-/// Lends this thread's call to the poller, which interrupts a `WakeSlot` for it.
+/// Lends this thread's call to the poller, which interrupts the `WakeSlot` when it finds the call's flag set.
 pub(crate) struct Polled(Arc<WakeSlot>);
 
 impl Polled {
     /// Returns None if this thread's call has no flag.
     pub(crate) fn begin(slot: &Arc<WakeSlot>) -> Option<Self> {
         let call = exchange(None)?;
-        // It fails only for the call of a queue, which has no flag.
+        // `enter` fails only for the call of a queue, and such a call has no flag.
         let _ = slot.enter();
         if call.sightings >= SIGHTINGS {
             slot.interrupt();
@@ -124,8 +125,8 @@ fn poll() {
     }
 }
 
-/// Calls `wait` with near deadlines until it returns something. Returns None at `deadline`, and fails after an interrupt. It is
-/// for waits that no `WakeSlot` can end.
+/// Calls `wait` with near deadlines until it returns something. Returns None at `deadline`, and fails after an interrupt. Use
+/// this function for waits that no `WakeSlot` can end.
 pub(crate) fn wait_in_steps<T>(deadline: Instant, mut wait: impl FnMut(Instant) -> Option<T>) -> Result<Option<T>> {
     let is_interrupted = |call: &mut Call| {
         let is_set = (call.flag)();

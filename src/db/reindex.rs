@@ -31,7 +31,7 @@ pub(super) const INDEXES: &str = "
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Outcome {
     Done,
-    /// Something stays out of date until an operator has decided about the rows. The log says what.
+    /// Some entries or values stay out of date until an operator has decided about the rows. The log says which ones.
     Blocked,
 }
 

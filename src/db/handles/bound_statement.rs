@@ -147,7 +147,8 @@ pub(super) fn run(
     Ok(rows.with_changes(counters.map(|(rowid, count)| numbers(&statement, rowid, count))))
 }
 
-/// Looks only when it has the session, because another thread's transaction may end during the wait.
+/// Runs `begin` unless a transaction is open. Checks for a transaction only under the session's lock, because another thread's
+/// transaction may end during the wait for that lock.
 fn begin_unless_open(session: &SharedSession, begin: Option<&str>) -> Result<()> {
     let Some(begin) = begin else { return Ok(()) };
     session.call_sql(begin, |core, deadline| match core.in_transaction() {
@@ -168,7 +169,7 @@ pub(crate) fn exec_batch(
 ) -> Result<i64> {
     let statement = sql.get();
     if sets.is_empty() {
-        // No run will report an error in a text whose check was deferred.
+        // Without sets the statement never runs, so a deferred check of its text has to happen here.
         if session.defers_prepare() && bulk::fits(&statement) {
             session.call_sql(sql.text(), |core, deadline| core.compile(&statement, deadline))?;
         }

@@ -7,15 +7,16 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use crate::statements::hash;
 
-/// The bits of a place that hold its level (see `Conn::shorten_first_part`), and the highest level.
+/// The mask of the bits in an entry of `places` that hold the level (see `Conn::shorten_first_part`). It is also the highest
+/// level.
 const LEVEL: u32 = 7;
 
-/// Reads that differ only in their literals count as one.
+/// A small hash table with a level for each read. Reads that differ only in their literals share an entry.
 #[derive(Default)]
 pub(super) struct FirstParts {
-    /// The rest of a read's hash, and its level.
+    /// Each entry has the upper bits of a read's hash, and the read's level.
     places: [AtomicU32; u32::BITS as usize],
-    /// A bit for each place that is in use. Without any, no text is hashed.
+    /// A bit for each entry of `places` that is in use. While no bit is set, `level` need not hash the text.
     used: AtomicU32,
 }
 

@@ -25,7 +25,8 @@ use crate::wire::{Malformed, Params, Value};
 const SQLITE_ERROR: i32 = 1;
 const UNCOUNTED: &str = "the statement has run, but its changes were not counted: that needs dqlitepy_statement_run, and with \
                          RETURNING a leader that runs libdqlitepy";
-/// A result counts as abandoned if it is closed with so many bytes of unread rows. Fewer cost less than stopping it.
+/// A result counts as abandoned if it is closed with this many bytes of unread rows. Receiving fewer bytes costs less than
+/// stopping the result.
 const ABANDONED: usize = 2 << 10;
 
 /// A callback that receives (row, column, value) for each fetched value. Rows count from 0 in each `fetch` call.
@@ -173,7 +174,7 @@ impl ResultRows {
         }
     }
 
-    /// Gives an empty result all its messages.
+    /// Fills an empty result with `parts`, which are all its messages.
     pub(super) fn with_parts(mut self, mut parts: VecDeque<Part>) -> Self {
         let stream = self.stream.get_mut();
         stream.part = parts.pop_front().unwrap_or_else(Part::empty);

@@ -86,13 +86,14 @@ pub(crate) struct SharedSession {
     pub(in crate::db) hold: Mutex<Option<Box<Conn>>>,
     /// A copy of the transaction state of `core`, readable without its lock.
     in_transaction: AtomicBool,
-    /// The same for its settings. Spare sessions share the value until one of them changes a setting.
+    /// A copy of the settings of `core`, readable without its lock. Spare sessions share the value until one of them changes a
+    /// setting.
     template: Mutex<Arc<Template>>,
-    /// The same for its last rowid. In a spare, it is the one that `core` gets at each call.
+    /// A copy of the last rowid of `core`. In a spare, this is the lender's rowid, which `core` gets at each call.
     rowid: Mutex<GivenRowid>,
-    /// The spare that has the connections of `core`.
+    /// The spare that has borrowed the connections of `core`.
     borrower: Mutex<Option<Weak<Self>>>,
-    /// The session of a spare.
+    /// In a spare, the session that the spare belongs to.
     lender: OnceLock<Weak<Self>>,
     /// Is shared with the replay of `core`, because a read of the version does not wait for a running call.
     has_read_version: Arc<AtomicBool>,

@@ -1,4 +1,8 @@
-//! Describes what a caller wants of a statement. A call can be sent any number of times, on any connection.
+//! Defines `Call`, which says what a session does with a statement: run it, fetch its rows, compile it, and so on.
+//!
+//! `Session::execute` takes a statement and a call. The statement's kind decides where the call runs, and whether it may be repeated
+//! after a failure. The call holds the parameters and the places for the results. A call belongs to no connection, so the session
+//! can send it again after a reconnection.
 
 use super::bulk::Sets;
 use super::connection::begin::First;
@@ -12,34 +16,38 @@ use crate::db::sql::{Kind as Sql, Statement};
 use crate::metrics;
 use crate::wire::Params;
 
-/// Each call returns `Changes`. A mutable reference receives what it returns besides.
+/// An operation on a statement. Every call returns `Changes`. Further results go into the variant's receiver or mutable reference.
 pub(in crate::db) enum Call<'a> {
-    /// Runs the statement, and discards its rows. With parameters, it is prepared and cached.
+    /// Runs the statement, and discards its rows. With parameters, the statement may be prepared and cached.
     Exec(Option<Params<'a>>),
-    /// Runs the statement, and receives its first message of rows.
+    /// Runs the statement, and passes its first message of rows to the receiver.
     Query(Params<'a>, Keep, Receiver<'a>),
+    /// Passes the next message of the unfinished query to the receiver.
     NextRows(Receiver<'a>),
-    /// Ends a read before its last row. True: closing the connection would lose nothing.
+    /// Ends a read before its last row. The flag is true if the session would lose no state by closing the connection instead.
     StopRows(bool),
-    /// Runs the statement once for each set.
+    /// Runs the statement once for each set of parameters.
     Batch(Sets<'a>),
-    /// Runs the statement and some of these further ones, and counts those that succeed.
+    /// Runs the statement, and then some of the listed statements in the same request. The number receives how many have succeeded.
     Script(&'a [Statement<'a>], &'a mut usize),
-    /// Like `Exec`, and may already send these writes, which have to be the next calls until one fails. The call empties the list if
-    /// they should be sent one by one.
+    /// Like `Exec`, but may also send the listed writes ahead, to save round trips. The caller must then run those writes as its
+    /// next calls, until one fails. The call empties the list if the writes should be sent one by one.
     Chained(Params<'a>, &'a [Write<'a>]),
-    /// Runs BEGIN, and may already send this statement, which has to be the next call.
+    /// Runs BEGIN, and may send the given first statement ahead, to save a round trip. The caller must run that statement next.
     Begin(Option<First<'a>>),
-    /// Sets or releases a batch's savepoint, and may leave that to the next request.
+    /// Sets or releases a batch's savepoint. To save a round trip, the statement may be sent with the next request.
     Deferred,
-    /// Runs BEGIN and these independent statements.
+    /// Runs BEGIN and the listed independent statements, and leaves the transaction open. `Begun` receives each statement's result.
     Group(&'a [Statement<'a>], &'a mut Begun),
-    /// Runs a transaction from BEGIN to COMMIT. The statement only stands for its effect.
+    /// Runs a transaction from BEGIN to COMMIT. The call's statement is a placeholder that is never sent: `Statement::READ` or
+    /// `WRITE`, which tells the session whether the transaction may write.
     Whole(Whole<'a>, &'a mut Answers),
-    /// Compiles the statement, and counts its parameters.
+    /// Compiles the statement without running it. The number receives the count of its parameters.
     Prepare(&'a mut u64),
+    /// Compiles the statement without running it, and fills in its description.
     Describe(&'a mut Description),
-    /// Sends other requests, such as those for pages. The statement only stands for their effect.
+    /// Calls the function for each attempt, to send other requests, such as those for pages. As with `Whole`, the call's statement
+    /// is a placeholder: it tells the session whether those requests read, write or control a transaction.
     Requests(&'a mut dyn FnMut(&mut Session) -> Attempt<()>),
 }
 

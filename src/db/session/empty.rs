@@ -1,4 +1,4 @@
-//! Follows whether all changes of the open transaction have failed, and offers such a transaction's write lock to other writers.
+//! Tracks whether all changes of the open transaction have failed, and offers such a transaction's write lock to other writers.
 
 use std::time::Instant;
 

@@ -96,7 +96,8 @@ impl Session {
         }
     }
 
-    /// The record keeps the caller's own BEGIN, so a replay waits for its turn.
+    /// Runs a call of a session with pipelined commits, whose BEGIN asks for an early lock. The replay's record keeps the caller's
+    /// own BEGIN, so a replay waits for the write lock as usual.
     #[inline(never)]
     fn run_pipelined(
         &mut self,
@@ -333,7 +334,7 @@ impl Session {
     ) -> Attempt<Changes> {
         local_reads::connect(self, deadline).map_err(Failed::NotRun)?;
         self.copy.connection.apply(&self.settings, &mut self.state, deadline)?;
-        // A view may call last_insert_rowid(). Outside transactions the copy refuses that, and the leader answers.
+        // A view may call last_insert_rowid(). Outside transactions the copy refuses that function, and the leader answers.
         if statement.kind == Sql::BeginReadOnly
             && self.given_rowid.is_none()
             && let Some(rowid) = self.state.known_rowid()

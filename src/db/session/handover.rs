@@ -12,7 +12,8 @@ use crate::statements::restriction::Restriction;
 pub(in crate::db) struct Connections {
     leader: Connection,
     copy: Connection,
-    /// Holds their wakers, because closing the session ends all connections that its own slot watches.
+    /// Holds the connections' wakers, because closing a session ends all connections that the session's own slot
+    /// watches.
     wake: WakeSlot,
 }
 
@@ -37,7 +38,7 @@ impl Session {
         })
     }
 
-    /// Only for a session that has never connected.
+    /// Takes over the connections of a closed session. This session must never have connected.
     pub(in crate::db) fn adopt_connections(&mut self, found: Connections) {
         (self.leader, self.copy.connection) = (found.leader, found.copy);
         self.wake().exchange_watched(&found.wake);

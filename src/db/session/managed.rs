@@ -21,7 +21,8 @@ impl Session {
         Ok(())
     }
 
-    /// After a failure the transaction counts as open, so that no other thread begins one that `roll_back_managed` would end.
+    /// Commits the managed transaction. After a failure the transaction counts as open, so that no other thread begins a
+    /// transaction that `roll_back_managed` would end.
     pub(in crate::db) fn commit_managed(&mut self, deadline: Instant) -> Result<()> {
         self.is_managed = false;
         let done = self.exec(&Statement::of("COMMIT"), deadline);

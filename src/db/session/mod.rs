@@ -119,7 +119,7 @@ pub(crate) struct Session {
     pub(super) place: Place,
     /// Whether that statement is a SELECT that runs as a write.
     pub(super) select_wrote: bool,
-    /// Whether the transaction is that of a caller's function, which only the library may commit.
+    /// Whether the transaction belongs to a caller's function, so that only the library may commit it.
     is_managed: bool,
     progress: Progress,
     /// Is set only in the spares of `dqlitepy_session_spare`.
@@ -607,7 +607,7 @@ impl Session {
         self.compile(statement, deadline)
     }
 
-    /// Like `prepare`, but never leaves that to the statement's first run.
+    /// Like `prepare`, but never defers the compilation to the statement's first run.
     pub(super) fn compile(&mut self, statement: &Statement<'_>, deadline: Instant) -> Result<u64> {
         let mut count = 0;
         self.execute(statement, &mut Call::Prepare(&mut count), deadline)?;

@@ -30,11 +30,13 @@ pub(in crate::db) struct Settings {
     pub(in crate::db) cached_statements: usize,
     /// Whether preparing a read may leave its errors to the query.
     pub(in crate::db) defers_prepare: bool,
-    /// Whether BEGIN IMMEDIATE asks for an early lock. No sibling inherits it, so replays and restores never do.
+    /// Whether BEGIN IMMEDIATE asks for an early lock. No sibling session inherits this setting, so replays and restores never
+    /// ask for one.
     pub(in crate::db) pipelines_commits: bool,
     /// Whether these settings may travel with the next request. That is safe only for a session that commits nothing.
     pub(super) defers_commands: bool,
-    /// Whether the session is a spare whose connection is no loan, and so has other counters than its session's.
+    /// Whether the session is a spare that has not borrowed its connection. Its counters then differ from those of its main
+    /// session.
     pub(in crate::db) lacks_counters: bool,
     /// The value of `PRAGMA wal_autocheckpoint`. It is only shown, because there is no WAL.
     pub(super) autocheckpoint: i32,

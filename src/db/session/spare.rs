@@ -20,13 +20,15 @@ impl Session {
         self.state.known_rowid().map_or(GivenRowid::Unknown, GivenRowid::Known)
     }
 
-    /// Precedes each call of a spare. A rowid that an earlier answer has reported must not reach another connection.
+    /// Sets the rowid before each call of a spare. Forgets the rowid of an earlier answer, which must not reach another
+    /// connection.
     pub(in crate::db) fn give_rowid(&mut self, rowid: GivenRowid) {
         self.given_rowid = Some(rowid);
         self.state.forget_reported_rowid();
     }
 
-    /// Precedes each statement of a spare. Refuses the counters that only the session itself has.
+    /// Gives the connection the main session's rowid before each statement of a spare. Refuses a statement that reads a counter
+    /// which only the main session has.
     #[cold]
     pub(super) fn apply_counters(
         &mut self,
@@ -62,14 +64,14 @@ impl Session {
         let lends = self.is_connected() && !self.in_transaction() && !spare.is_connected() && spare.is_untouched();
         if lends {
             self.exchange(spare);
-            // If the connections never return, the next ones continue their numbers.
+            // If the spare never returns the connections, this session's next connections continue the numbering.
             (self.leader.number, self.leader.opened_as) = (spare.leader.number, spare.leader.opened_as);
             spare.leader.note_rowid(self.state.known_rowid());
         }
         lends
     }
 
-    /// Undoes `lend`, unless the spare still needs the connections or has left something on them.
+    /// Undoes `lend`, unless the spare still needs the connections or has left state on them.
     pub(in crate::db) fn take_back(&mut self, spare: &mut Self) {
         if spare.is_untouched() && !spare.leader.lacks_counters() {
             let has_reconnected = spare.leader.number != self.leader.number;

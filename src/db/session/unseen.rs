@@ -40,7 +40,8 @@ impl Ticket {
 #[derive(Default)]
 pub(crate) struct Unseen {
     failed: Mutex<Vec<Arc<Ticket>>>,
-    /// These may never run. Only their successor's turn shows whether they were inside a transaction.
+    /// The cancelled requests, which may never run. Only when a later request runs is it known whether they were inside a
+    /// transaction.
     cancelled: Mutex<Vec<Arc<Ticket>>>,
     is_blind: AtomicBool,
 }
@@ -50,7 +51,7 @@ impl Unseen {
         self.cancelled.lock().push(Arc::clone(ticket));
     }
 
-    /// Call it before the request runs, and `leave` afterwards.
+    /// Decides whether the request is blind. Call it before the request runs, and `leave` afterwards.
     pub(crate) fn enter(&self, ticket: &Ticket, is_inside: bool) {
         let (mut failed, mut cancelled) = (self.failed.lock(), self.cancelled.lock());
         let skipped = cancelled.extract_if(.., |it| it.id < ticket.id);
@@ -59,7 +60,8 @@ impl Unseen {
         self.is_blind.store(!failed.is_empty(), SeqCst);
     }
 
-    /// `is_inside` tells whether a transaction was open before or after the request.
+    /// Records a request's failure if it belongs to a transaction. `is_inside` tells whether a transaction was open before or
+    /// after the request.
     pub(crate) fn leave(&self, ticket: &Arc<Ticket>, has_failed: bool, is_inside: bool) {
         self.is_blind.store(false, SeqCst);
         match has_failed && (is_inside || ticket.begins) {
@@ -77,7 +79,7 @@ pub(crate) fn leaves_open(sql: &str) -> bool {
 }
 
 impl Session {
-    /// Call it before each statement runs.
+    /// Keeps a blind request from committing. A ROLLBACK clears the recorded failures. Call it before each statement runs.
     #[inline]
     pub(super) fn check_unseen(&mut self, statement: &Statement<'_>, deadline: Instant) -> Result<()> {
         if statement.kind == Sql::Rollback {

@@ -27,7 +27,8 @@ impl Session {
         reserved::refusal(self.database()).map_or(Ok(()), |text| Err(Error::sql(CANTOPEN, &text)))
     }
 
-    /// Call it before each of the caller's statements. Loads and restores do not, so that they can fill the database.
+    /// Fails with `refusal_if_unused` while the database is empty. Call it before each of the caller's statements. Loads and
+    /// restores skip this check, so that they can fill the database.
     #[inline]
     pub(in crate::db) fn check_used(&mut self, deadline: Instant) -> Result<()> {
         if self.refusal_if_unused.is_none() || self.in_transaction() {

@@ -119,7 +119,7 @@ impl Session {
         loop {
             *answers = Answers::default();
             self.exec(&Statement::of(whole.begin), deadline)?;
-            // The caller has seen nothing, so a repetition may have other results.
+            // No record is needed: the caller has seen no result yet, so a repetition is free to have other results.
             self.replay.stop_recording();
             let state = self.state.clone();
             let Err(error) = self.run_and_commit(whole, answers, deadline) else {

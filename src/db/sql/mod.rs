@@ -50,7 +50,7 @@ impl<'a> Statement<'a> {
         ..NOTHING
     };
 
-    /// Stands for requests that change rows.
+    /// A placeholder for requests that change rows.
     pub(super) const WRITE: Self = Self {
         kind: Kind::Change,
         rows: false,

@@ -35,7 +35,7 @@ pub(crate) enum Action {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Wanted {
     None,
-    /// Those that have arrived. The others follow through `ResultRows::pack`.
+    /// The rows that have arrived. The others follow through `ResultRows::pack`.
     First,
     All,
 }
@@ -98,7 +98,8 @@ impl SharedSession {
         let explain = |error, has_committed| if has_committed { after_commits(error) } else { error };
         for bound in &all {
             let done = match bound.first() {
-                // The statements of a migration would fill the cache.
+                // Without values the statement runs as text, because the statements of a migration would fill the cache
+                // of prepared statements.
                 [] => self.exec(bound.sql.text()),
                 _ => bound.exec(),
             };

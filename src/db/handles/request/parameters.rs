@@ -11,7 +11,7 @@ pub(super) type Given<'a> = (Option<&'a str>, Value<'a>);
 
 pub(super) struct Supply<'a> {
     all: &'a [Given<'a>],
-    /// The values from which no unnamed one was taken yet.
+    /// The tail of `all` in which the search for the next unnamed value continues.
     rest: &'a [Given<'a>],
 }
 
@@ -27,7 +27,8 @@ impl<'a> Supply<'a> {
             return check_no_parameters(statement.text).map(|()| Vec::new());
         }
         if is_only && !statement.controls_transaction() && self.all.iter().all(|(name, _)| name.is_none()) {
-            // The session compares their number with the prepared statement's, which saves a pass over the text.
+            // The session compares the number of values with the prepared statement's parameters, which saves a pass over
+            // the text here.
             let values = std::mem::take(&mut self.rest).iter().enumerate();
             return memory::collect(values.map(|(at, (_, value))| Owned::copy(*value, at + 1)), "values");
         }

@@ -66,7 +66,7 @@ impl SharedSession {
         self.check_open()?;
         self.prepare_for_spares(&mut core);
         self.wake.enter()?;
-        // Only once, because PRAGMA busy_timeout may replace it.
+        // A new busy timeout is applied only once, because PRAGMA busy_timeout may replace it later.
         match self.busy_ms.swap(BUSY_IS_SET, Ordering::Relaxed) {
             BUSY_IS_SET => {}
             ms => core.settings.set_busy(Duration::from_millis(ms)),
@@ -118,7 +118,7 @@ impl SharedSession {
             return;
         }
         if self.wake.leave() {
-            // The call may not have noticed; its connection is ended all the same.
+            // The interrupt has ended the connection, even if the call has not noticed the interrupt.
             core.drop_connection("the call was interrupted");
         }
         if self.closed.load(Ordering::Acquire) {

@@ -7,7 +7,7 @@ use super::{Mode, SharedSession};
 use crate::db::session::Session;
 use crate::error::Result;
 
-/// The transaction itself may be what ends its connection.
+/// The attempts are limited because the transaction itself may be the reason why its connection ends.
 const MOST_ATTEMPTS: u32 = 10;
 
 impl SharedSession {

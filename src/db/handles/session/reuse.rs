@@ -11,9 +11,10 @@ use crate::client::Connector;
 use crate::db::session::handover::Connections;
 use crate::fork::PerProcess;
 
-/// Each one can keep a place on the node.
+/// The most databases whose connections are kept. The connections of each database can occupy a client's place on the node.
 const MOST_DATABASES: usize = 4;
-/// An older connection may lead to a former leader, which a write would notice only late.
+/// How long connections are kept for reuse. An older connection may lead to a former leader, which a write would notice only
+/// late.
 const LONGEST_WAIT: Duration = Duration::from_secs(1);
 
 static CLOSED: PerProcess<Mutex<VecDeque<Closed>>> = PerProcess::new();
@@ -27,8 +28,8 @@ struct Closed {
 }
 
 impl SharedSession {
-    /// Lets a new session take the connections of the last closed one. Only a program that reopens a database within
-    /// `LONGEST_WAIT` keeps any.
+    /// Lets a new session take the connections of the last closed session. Only a program that reopens a database within
+    /// `LONGEST_WAIT` keeps connections.
     pub(crate) fn reuse_connections(&mut self) {
         let mut all = CLOSED.get().lock();
         let last = all.iter_mut().find(|it| self.follows(it));
@@ -41,7 +42,8 @@ impl SharedSession {
         }
     }
 
-    /// Call it after `closed` is set, and before the connections end.
+    /// Keeps this session's idle connections for the next `open`. Call it after `closed` is set, and before the connections
+    /// end.
     pub(super) fn pass_connections_on(&self) {
         let Some(keeps) = self.passes_on.lock().take() else {
             return;

@@ -59,7 +59,8 @@ impl SharedSession {
         }
     }
 
-    /// Precedes each call. A spare that is in use keeps the connections, and this session then opens new ones.
+    /// Runs before each call: a spare gets its lender's rowid, and a lender takes its connections back. A spare that is in
+    /// use keeps the connections, and the lender then opens new ones.
     #[inline]
     pub(super) fn prepare_for_spares(&self, core: &mut Session) {
         match self.lender.get() {
@@ -89,7 +90,7 @@ impl SharedSession {
         }
     }
 
-    /// Lets the connections of a spare's session outlast the spare.
+    /// Returns this spare's borrowed connections to the lender, so that they outlast the spare.
     pub(super) fn give_back(&self) {
         if let Some(lender) = self.lender.get().and_then(Weak::upgrade)
             && let Some(mut core) = lender.idle_core()

@@ -23,7 +23,7 @@ impl SharedSession {
         self.streaming.store(rows, Ordering::Release);
     }
 
-    /// Receives the next part of that result. The session is free again after the last part or an error.
+    /// Receives the next part of the unfinished result. The session is free again after the last part or an error.
     pub(in crate::db::handles) fn next_rows(
         &self,
         statement: &Statement<'_>,
@@ -38,7 +38,7 @@ impl SharedSession {
         received
     }
 
-    /// Ends that result because of `failed`. Returns the error to report to the caller.
+    /// Ends the unfinished result because of `failed`. Returns the error to report to the caller.
     pub(in crate::db::handles) fn abort_rows(&self, statement: &Statement<'_>, failed: Failed) -> Error {
         let mut core = self.core.lock();
         let error = core.abort_rows(statement, failed);
@@ -46,7 +46,7 @@ impl SharedSession {
         error
     }
 
-    /// Ends that result, which only reads, before its last row.
+    /// Ends the unfinished result before its last row. Its statement must only read.
     pub(in crate::db::handles) fn stop_rows(&self, statement: &Statement<'_>) -> Result<()> {
         let mut core = self.core.lock();
         let stopped = core.stop_rows(statement, self.deadline());
@@ -54,7 +54,7 @@ impl SharedSession {
         stopped
     }
 
-    /// Closes the connection of that result.
+    /// Closes the connection of the unfinished result.
     fn drop_rows(&self) {
         let mut core = self.core.lock();
         core.drop_rows();
@@ -73,11 +73,12 @@ impl SharedSession {
         self.streaming.load(Ordering::Acquire) != 0
     }
 
-    /// A result that fits into a usual first part never keeps a call out, so the rows behind a short one are received first.
+    /// Fails if an unfinished result holds the connection. First receives the rows behind a short first part, because a result that
+    /// fits into a usual first part must never make another call fail.
     pub(super) fn check_free(&self, deadline: Instant) -> Result<()> {
         let feed = self.feed.lock().clone();
         if let Some(feed) = feed.filter(|_| self.core.try_lock().is_some_and(|mut core| core.is_paused())) {
-            // The reader gets the error.
+            // The result's reader gets any error.
             let _ = feed.keep_rest(0, deadline, |part| self.next_rows(&feed.sql.get(), part, deadline));
         }
         if self.is_streaming() {
@@ -90,8 +91,9 @@ impl SharedSession {
         Ok(())
     }
 
-    /// A failure stops the next statement too, which could otherwise commit without a failed write, or run outside its transaction.
-    /// A rollback still runs, because callers rarely check its result.
+    /// Receives the rest of an unfinished result, so that the statement `next` can run. If that result fails, `next` fails too: it
+    /// could otherwise commit without a failed write, or run outside its transaction. A rollback still runs, because callers rarely
+    /// check its result.
     #[cold]
     pub(super) fn keep_unread_rows(&self, next: &str, deadline: Instant) -> Result<()> {
         let Some(feed) = self.feed.lock().clone() else {

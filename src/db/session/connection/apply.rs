@@ -118,7 +118,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Makes the leader refuse changes() and its like for good, even inside a view.
+    /// Makes the leader refuse changes() and the other counters for the rest of this connection, even inside a view.
     pub(in crate::db::session) fn drop_counters(&mut self, deadline: Instant) -> Attempt<()> {
         if !self.lacks_counters() {
             match self.command("PRAGMA dqlitepy_no_counters", &[], deadline) {
@@ -152,7 +152,8 @@ impl Connection {
         Ok(rowid == self.live.applied.rowid)
     }
 
-    /// Records the rowid of the session that lends this connection, which the node has unless it awaits the session's state.
+    /// Records the rowid of the session that lends this connection. The node has that rowid only if the session's state has been
+    /// applied to the connection.
     pub(in crate::db::session) fn note_rowid(&mut self, rowid: Option<i64>) {
         let applied = &mut self.live.applied;
         applied.rowid = rowid.filter(|_| applied.has_state).unwrap_or(0);
@@ -162,7 +163,8 @@ impl Connection {
         rowid.is_none_or(|rowid| rowid == self.live.applied.rowid)
     }
 
-    /// Replaces the connector with which a waiting call looks for another leader, because that ends with its session.
+    /// Replaces the connector with which a waiting call looks for another leader, because the former connector ends with its
+    /// session.
     pub(in crate::db::session) fn find_successor_with(&mut self, finder: &Arc<Connector>) {
         if let Some(conn) = &mut self.live.conn {
             conn.ends_with_lead_of(&self.address, finder);

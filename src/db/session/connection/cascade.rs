@@ -85,7 +85,7 @@ impl Connection {
             );
             return Err(Failed::Refused(Error::sql(CONSTRAINT_FOREIGNKEY, text)));
         }
-        // Outside a transaction this commits, so its receipt stands for the statement's.
+        // Outside a transaction RELEASE commits, so its receipt serves as the receipt of the DROP TABLE.
         self.exec_request(&exec_sql("RELEASE dqlitepy_drop"), statement, deadline)
     }
 

@@ -91,7 +91,7 @@ struct Live {
     /// The answers to the next calls of a chain, each with its `reported_rowid`.
     answers: VecDeque<(Attempt<Changes>, Option<i64>)>,
     pipelined: Option<pipelined::Open>,
-    /// What came with the last RESULT.
+    /// The fingerprint that came with the last RESULT.
     fingerprint: Option<Fingerprint>,
     worker: WorkerState,
     is_for_detours: bool,

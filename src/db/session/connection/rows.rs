@@ -232,7 +232,7 @@ impl Connection {
     }
 }
 
-/// Returns false if it has given up because of `may_close`.
+/// Discards the remaining messages of a result. Returns false if `may_close` is set and closing the connection is cheaper.
 fn discard_rows(
     conn: &mut Conn,
     statement: &Statement<'_>,

@@ -168,7 +168,7 @@ impl Connection {
         self.command(savepoint, &[], deadline)?;
         // SQLite takes the lock before it notices the open transaction, and keeps it. In the other order, RELEASE would not commit.
         match self.command("BEGIN IMMEDIATE", &[], deadline) {
-            // A FAILURE has no fingerprint, so an empty statement follows.
+            // A FAILURE has no fingerprint, so a statement without effect follows, whose RESULT has one.
             Err(Failed::Refused(error)) if error.message() == INSIDE => self
                 .command("PRAGMA dqlitepy_nothing", &[], deadline)
                 .map_err(Failed::ending_connection),

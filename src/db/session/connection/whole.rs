@@ -19,7 +19,7 @@ use crate::error::{Error, Result};
 use crate::wire::{HEADER_LEN, Header, Params, Request, Response, When};
 use crate::{limits, memory};
 
-/// The leader skips the COMMIT behind answers of this size.
+/// The size of the answers that a receipt can no longer hold. The leader skips the COMMIT once the answers reach this size.
 const LARGEST_RECEIPT: u64 = 64 << 10;
 pub(in crate::db::session) const LATE: &str = "the results did not come before the deadline";
 
@@ -125,7 +125,8 @@ impl Answers {
 }
 
 impl Connection {
-    /// Runs the transaction, for which `effect` stands. No transaction is open afterwards, unless the connection has to be closed.
+    /// Runs the transaction. `effect` is a placeholder that says whether the transaction may write. No transaction is open
+    /// afterwards, unless the connection has to be closed.
     pub(in crate::db::session) fn exec_whole(
         &mut self,
         effect: &Statement<'_>,
@@ -184,7 +185,8 @@ impl Connection {
         }
         if std::mem::take(unanswered) != 0 {
             match self.receive_changes("COMMIT", effect, deadline) {
-                // The answers were too large for the receipt. They have arrived now, so the next one needs none.
+                // The answers were too large for the receipt. They have arrived now, so the receipt of the next COMMIT need not
+                // hold them.
                 Err(Failed::NotRun(error)) if error.sqlite_code() == code::NOT_OPEN as i32 => {}
                 done => return done.map(drop),
             }

@@ -65,7 +65,7 @@ pub(in crate::db::session) fn after(
         .err()
         .is_none_or(|it| !BEFORE_THE_LOCK.contains(&(it.sqlite_code() & 0xff)));
     open.fingerprint = kept_fingerprint(open.fingerprint, session.leader.fingerprint());
-    // Only a RESULT tells of the lock, so it is assumed after rows and errors.
+    // Only a RESULT reports the write lock, so a write that ends with rows or an error is assumed to have taken the lock.
     open.has_lock |= open.fingerprint.is_some_and(|it| it.has_lock) || (writes && has_run && !call.only_compiles());
     let (record, sql, seen) = (&mut open.record, statement.text, digest(call, done));
     let was_locked_out = done.as_ref().is_err_and(is_busy);
