@@ -25,7 +25,8 @@ unsafe extern "C" {
 }
 
 struct Compilation {
-    /// NULL after the end. Steps still follow then if an extension has used a second connection within a compilation.
+    /// The text that is being compiled; NULL after `end`. Steps can still follow `end` if an extension has used a second
+    /// connection within a compilation.
     sql: *const c_char,
     longest_sql: usize,
     first_frame: usize,
@@ -100,7 +101,7 @@ unsafe extern "C" fn allows(
     or_default(|| LATEST.with_borrow_mut(|latest| latest.as_mut().is_none_or(judge)))
 }
 
-/// Returns SQLITE_OK, or the code of the refusal. Then `message` receives a static text.
+/// Returns SQLITE_OK, or the code of the refusal. After a refusal, `message` receives a static text.
 extern "C" fn end(message: &mut *const c_char) -> c_int {
     or_default(|| {
         let refusal = LATEST.with_borrow_mut(|latest| {

@@ -184,13 +184,14 @@ extern "C" fn glue_monitor_has_line(node: Node, key: u64) -> bool {
     with(node, |monitor| monitor.has_line(key))
 }
 
-/// Adds a statement that has ended to the line `times->line`. `locked`: its transaction has had the write lock.
+/// Adds a statement that has ended to the line `times->line`. `locked` says whether the statement's transaction has had the write
+/// lock.
 #[unsafe(no_mangle)]
 extern "C" fn glue_monitor_sum_up(node: Node, times: &mut Times, calls: u64, rows: u64, locked: bool) {
     with(node, |monitor| monitor.sum_up(times, calls, rows, locked));
 }
 
-/// Adds the time under the write lock, which has ended at `now`. True: the transaction is to be logged as slow.
+/// Adds the time for which the write lock was held until `now`. Returns true if the transaction is to be logged as slow.
 #[unsafe(no_mangle)]
 extern "C" fn glue_monitor_release(node: Node, times: &Times, now: u64) -> bool {
     with(node, |monitor| monitor.release(times, now))

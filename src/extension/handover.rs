@@ -21,7 +21,7 @@ use crate::engine::checksum::checksum;
 use crate::node::STARTS;
 use crate::sys;
 
-/// In a microsecond. The node's start time is stated in nanoseconds.
+/// The nanoseconds in a microsecond. The node's start time is stated in nanoseconds.
 const NANOSECONDS: i64 = 1000;
 /// Microseconds for 35 years.
 const RANGE: i64 = 1 << 50;

@@ -14,11 +14,12 @@ const COMMIT_FENCED: u8 = 213;
 const VERSION: u8 = 210;
 const FETCH: u8 = 211;
 
-/// With this statement a driver says that it has begun the transaction only for a write that has failed. Any leader can run it.
+/// With this statement a driver says that it has begun the transaction only for a write that has failed. It is a plain SELECT,
+/// so any leader can run it.
 const DECLARES_EMPTY: &[u8] = b"SELECT 'dqlitepy: empty transaction'";
 
 /// How long an empty transaction may be idle while it blocks others. A program that has caught the error of its first write may
-/// still read and update under the lock, but one that has raised it never ends the transaction.
+/// still read and update under the lock, but a program that has raised the error never ends the transaction.
 pub(super) const EMPTY_IDLE: Duration = Duration::from_secs(2);
 
 /// The timestamps of a session's events, in nanoseconds of the monotonic clock. 0 means that the event has not happened.
@@ -49,21 +50,22 @@ pub(crate) struct Times {
     pub(super) probes: u32,
     /// The key of the latest statement's line in the totals.
     pub(super) line: u64,
-    /// The time at which the transaction took the write lock, until the totals have that.
+    /// The time at which the transaction took the write lock, until the lock's duration has been added to the totals.
     pub(super) held_since: u64,
-    /// The key of the line to which the time under that lock is added.
+    /// The key of the line to which the time under the write lock is added.
     pub(super) holder_line: u64,
-    /// The nanoseconds of that time in which statements or the commit ran.
+    /// The nanoseconds under the write lock in which statements or the commit ran.
     pub(super) held_busy: u64,
     /// Whether the client has declared its transaction empty, and no write has succeeded since.
     pub(super) is_empty: bool,
 }
 
 impl Times {
-    /// Notes a statement that has succeeded inside a transaction. Returns true if it is a declaration that has to be refused.
+    /// Notes a statement that has succeeded inside a transaction. Returns true if the statement is `DECLARES_EMPTY` and has to
+    /// be refused.
     ///
-    /// A server's later requests may keep the session from ever being idle for long. A disconnection could hit any of them, so
-    /// the driver repeats its declaration, and rolls back when that fails.
+    /// A server's later requests may keep the session from ever being idle for long. A disconnection could hit any of those
+    /// requests, so the driver repeats its declaration, and rolls back when the declaration fails.
     pub(crate) fn note_success<'a>(&mut self, writes: bool, sql: impl FnOnce() -> &'a [u8]) -> bool {
         let declares = !writes && sql() == DECLARES_EMPTY;
         self.is_empty = declares || (self.is_empty && !writes);

@@ -132,7 +132,8 @@ impl Ledger {
         self.lines.contains_key(&key)
     }
 
-    /// Returns true if the line does not say what a transaction does.
+    /// Returns true if the line is unknown, or only controls a transaction, as BEGIN does. Such a line does not show what
+    /// the transaction does.
     pub(super) fn is_vague(&self, key: Key) -> bool {
         self.lines.get(&key).is_none_or(|line| line.controls_transaction)
     }

@@ -11,12 +11,12 @@ use dqlitepy_common::sql::{Class, Tokens, pieces};
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Meaning {
     String,
-    /// It is not among the statement's strings, and a table or a column has this name.
+    /// The word is not among the statement's strings, and a table or a column has this name.
     InSchema,
     Unknown,
 }
 
-/// Gets a token with both its quotes.
+/// Returns the meaning of a token, which is passed with both its quotes.
 pub(crate) type LookUp<'a> = &'a dyn Fn(&[u8]) -> Meaning;
 
 const ROW_VERBS: [&str; 7] = ["SELECT", "INSERT", "UPDATE", "DELETE", "REPLACE", "WITH", "VALUES"];

@@ -73,7 +73,7 @@ pub(crate) enum Verdict {
     ProbeHost,
     /// Close the connection without a reason, so that the client may replay or repeat its transaction.
     Disconnect,
-    /// The same, also for the waiting sessions of its host.
+    /// Like `Disconnect`, and also disconnects the waiting sessions of the same host.
     DisconnectFrozen,
 }
 

@@ -197,12 +197,13 @@ impl Default for Options {
 /// Who may use a node that has no certificate: the setting `require_tls`. `directory::access` applies it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Access {
-    /// Everybody, because dqlitepy documents that for the functions of its Go shim. All other ways in replace this with `Rule`.
+    /// Everybody, because dqlitepy documents open access for the functions of its Go shim. All other interfaces replace this value
+    /// with `Rule`.
     Shim,
-    /// `auto`: on loopback its user and root. Beyond loopback the node does not start.
+    /// `auto`: on loopback, the node's user and root. Beyond loopback the node does not start.
     Rule,
-    /// `maintenance`, for commands that run a node briefly: like `Rule`, but the node always starts. Beyond loopback it is open if it
-    /// has other members.
+    /// `maintenance`, for commands that run a node briefly: like `Rule`, but the node always starts. Beyond loopback, everybody may
+    /// use a node whose cluster has other members.
     Maintenance,
     /// `yes`: nobody, because the node does not start.
     Tls,
@@ -255,11 +256,12 @@ impl Goal {
 /// Whether a node with an empty data directory may create a new cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Bootstrap {
-    /// The first node of the list does, after all others have answered that they are empty. So does a node that lists no other.
+    /// The first node of the list creates the cluster, after all others have answered that they are empty. So does a node that lists
+    /// no other.
     #[default]
     Unanimous,
     Never,
-    /// The node does, wherever it stands in the list, unless a listed node answers that it belongs to a cluster.
+    /// The node creates the cluster, wherever it stands in the list, unless a listed node answers that it belongs to a cluster.
     Force,
 }
 

@@ -41,7 +41,8 @@ pub(crate) fn open(text: &str) -> Result<SharedSession> {
     let replay_limit = replay_limit(&mut uri)?;
     let pipelines_commits = uri.take_switch("pipelined_commits")?;
     let (shared, alias) = (uri.take_switch("shared")?, uri.take_switch("alias")?);
-    // Python makes a bare name absolute and adds this key, which a marker would refuse.
+    // Python makes a bare name absolute and adds `alias=yes`. The key was taken out of the URI, because a marker would
+    // refuse it.
     uri.is_bare |= alias == Some(true);
     let settings = settings_of(&mut uri)?;
     let is_shared = is_shared(&settings.cluster, shared)?;

@@ -85,7 +85,8 @@ pub(crate) fn absolute(text: &str) -> Result<String> {
         return Ok(text.to_owned());
     }
     let mut pairs: Vec<_> = query.split('&').filter(|pair| !pair.is_empty()).collect();
-    // `open` refuses a folder that means nothing, and cannot see that a bare name had none.
+    // `open` refuses a folder that has no effect on the database, and could not tell that the name was written without
+    // a folder.
     if uri.is_bare {
         pairs.retain(|pair| !percent_decode_str(pair).take(6).eq(*b"alias="));
         pairs.push("alias=yes");

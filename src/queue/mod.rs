@@ -81,7 +81,8 @@ struct Pending {
     unpolled: Unpolled,
 }
 
-/// Follows a request and then its result. Dropping it records that later requests are submitted with knowledge of that result.
+/// Holds a request's ticket until the result is polled. Dropping this value records that later requests are submitted with
+/// knowledge of that result.
 #[derive(Default)]
 struct Unpolled(Option<Arc<Ticket>>);
 

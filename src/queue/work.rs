@@ -30,7 +30,7 @@ pub(crate) enum Work {
     CloseSession(Arc<SharedSession>),
 }
 
-/// The result of a request, unless that is only an error.
+/// The result of a request, except for a plain error.
 pub(crate) enum Outcome {
     Done,
     Changed(Changes),

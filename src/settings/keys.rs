@@ -205,7 +205,7 @@ impl Settings {
             .transpose()?
             .unwrap_or_default();
         let node = node(&get, &beside, &members)?;
-        // That is the default, and must compare as equal to it.
+        // A list with only the node's own address is the default, and must compare as equal to no list.
         if matches!((&node, &members[..]), (Some(node), [only]) if *only == node.config.address) {
             members.clear();
         }

@@ -42,7 +42,7 @@ impl Settings {
         keys: &[(String, String)],
         opener: &dyn Opener,
     ) -> Result<Self> {
-        // The extension would leave an unknown key to the driver, and Python's has none.
+        // The extension would leave an unknown key to the driver, but Python's driver has no keys of its own.
         let is_known = |key: &str| {
             HONOURED_BY_SQLITE
                 .into_iter()
@@ -71,7 +71,8 @@ impl Settings {
     }
 }
 
-/// Refuses a new node, before that founds a cluster. Otherwise the file may be a backup, or the program may be about to load it.
+/// Fails if a new node would found a cluster although a local file lies at `path`. Beside an existing node the file is allowed:
+/// it may be a backup, or the program may be about to load it.
 fn check_local_file(path: &Path, settings: &Settings) -> Result<()> {
     let has_file = path.metadata().is_ok_and(|it| it.is_file() && it.len() > 0);
     let dir = settings.cluster.dir();

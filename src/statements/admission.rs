@@ -92,20 +92,22 @@ pub(crate) struct Facts {
     largest_constant: u32,
     /// The size of the savepoints' journal, or `u32::MAX` if that is a file.
     journal_pages: u32,
-    /// The size of the temporary database, or `u32::MAX` if that has a file or if a database is attached.
+    /// The size of the temporary database, or `u32::MAX` if that database has a file or if another database is attached.
     other_pages: u32,
     writes: bool,
     pub(crate) is_expired: bool,
-    /// It uses an extension's collation, or a virtual table that is no search table. These may not stop, or may ignore a failure.
+    /// The statement uses an extension's collation, or a virtual table that is no search table. Such code may not stop, or may ignore
+    /// a failure.
     uses_foreign_code: bool,
     uses_search_tables: bool,
-    /// It uses a temporary or attached database. These may be files, and their commits cannot be taken back.
+    /// The statement uses a temporary or attached database. Such databases may be files, and their commits cannot be taken back.
     uses_other_databases: bool,
-    /// It is a transaction of its own on the temporary database, returns no rows, and leaves nothing behind if it fails.
+    /// The statement is a transaction of its own on the temporary database, returns no rows, and leaves nothing behind if it fails.
     writes_only_temporary: bool,
     /// Writes and commits involve hooks, other running statements, or the work of a virtual table.
     has_foreign_work: bool,
-    /// Such tables may write their pending changes at a savepoint, at a commit, or when they are read.
+    /// The transaction has changed virtual tables. Such tables may write their pending changes at a savepoint, at a commit, or when
+    /// they are read.
     has_changed_virtual_tables: bool,
     /// A database is attached, or the temporary one has content.
     has_other_databases: bool,
@@ -129,7 +131,7 @@ pub(crate) struct Limits {
 pub(crate) fn function_cost(name: &[u8], is_known: bool) -> u16 {
     match name {
         _ if !is_known => HIGHEST_COST,
-        // The first four take quadratic time, and the last compiles any text.
+        // The first four functions take quadratic time, and the last one compiles arbitrary SQL.
         b"json_patch" | b"jsonb_patch" | b"json_pretty" | b"snippet" | b"dqlitepy_describe" => HIGHEST_COST,
         b"like" | b"glob" | b"regexp" => PATTERN_COST,
         _ => 4,
@@ -164,7 +166,8 @@ impl Facts {
         }
     }
 
-    /// `is_behind`: it would run on top of pending commits. `is_unlocked`: it is a read, and its thread does not hold the loop lock.
+    /// Returns the limits of the statement's attempt. `is_behind` says that the statement would run on top of pending commits.
+    /// `is_unlocked` says that the statement is a read whose thread does not hold the loop lock.
     pub(crate) fn limits(&self, candidate: Candidate, is_behind: bool, is_unlocked: bool) -> Option<Limits> {
         let searches = self.uses_search_tables;
         let can_start_again = match candidate {

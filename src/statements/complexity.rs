@@ -11,11 +11,12 @@ use std::time::{Duration, Instant};
 const PROGRAM_STACK: usize = 1536 << 10;
 /// The stack for all programs together. The longest chain of triggers takes half of it.
 const STACK: usize = 3 << 20;
-/// The sum of all allocations, including freed ones. A long text gets more, because its syntax tree alone is that much larger.
+/// The limit for the sum of all allocations, including freed ones. A long text gets more, because its syntax tree alone is that
+/// much larger.
 const BYTES: u64 = 256 << 20;
 const BYTES_PER_CHARACTER: u64 = 512;
 
-/// Beyond any of these a compilation has to leave the event loop.
+/// Beyond any of these three limits, a compilation has to leave the event loop.
 const SHORT_STACK: usize = 1 << 20;
 const SHORT_BYTES: u64 = 1 << 20;
 const SHORT_TIME: Duration = Duration::from_millis(10);

@@ -458,7 +458,7 @@ impl File for OpenFile {
         };
         // After a query of the file's times, newer kernels would update its inode with the next write.
         let wanted = StatxFlags::INO | StatxFlags::SIZE;
-        // By name, because a file that was moved away, or that a copy by `cp -l` shares, still has a link.
+        // The file is looked up by name, because a file that was moved away, or that a copy by `cp -l` shares, still has a link.
         let is_harmed = match statx(&directory.file, self.name.as_str(), DONT_SYNC, wanted) {
             Ok(found) => found.stx_ino != *inode || found.stx_size < *size,
             Err(error) => error == Errno::NOENT,

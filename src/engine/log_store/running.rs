@@ -45,7 +45,7 @@ impl RunningLog {
         log
     }
 
-    /// A failed node is never freed, so the newest one counts.
+    /// Returns the running log of the directory. A failed node's log is never freed, so the newest log is chosen.
     pub(crate) fn of(dir: &Path) -> Option<Arc<Self>> {
         LOGS.get()
             .lock()

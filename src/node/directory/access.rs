@@ -50,7 +50,7 @@ fn is_private(config: &Config) -> bool {
         Access::Waived => false,
         Access::Rule | Access::Tls => config.is_on_loopback(),
         Access::Maintenance => config.is_on_loopback() || !has_others(config),
-        // A takeover by such a process must not open the node of a program that follows the rule.
+        // A process that uses the Go shim may take over the node of a program with `Rule`, and must keep that node private.
         Access::Shim => config.is_on_loopback() && config.dir.join(KEY_FILE).exists(),
     }
 }
@@ -116,7 +116,7 @@ fn owner(dir: &Path) -> u32 {
 /// Reads or creates the key, and keeps it for this process and its children. A full disk must not prevent a start, so a failure
 /// only leaves the node without a key.
 fn keep_key(config: &Config, address: Address) -> Option<Key> {
-    // A command changes no user, and the file would make a node of the Go shim private.
+    // A maintenance command never changes its user, and the key file would make a node of the Go shim private.
     if config.options.access == Access::Maintenance {
         return None;
     }
@@ -145,7 +145,7 @@ fn read_or_create(path: &Path, owner: u32) -> io::Result<Key> {
     (options.read(true).mode(0o600)).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK);
     match options.clone().append(true).create_new(true).open(path) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
-        // Only root can give the file away, and only then is it needed.
+        // Only root can change the file's owner, and only a file that root has created needs that change.
         created => drop(fchown(created?, Some(owner), None)),
     }
     let mut file = options.open(path)?;

@@ -61,7 +61,8 @@ impl ClusterIdentity {
         self.stored.lock().as_ref().map(|stored| stored.identity.id)
     }
 
-    /// Returns true if the cluster has had no other member. A change of the address keeps that, and a recovery ends it.
+    /// Returns true if the cluster has had no other member. This stays true after a change of the address, and becomes false after a
+    /// recovery.
     pub(crate) fn is_alone(&self) -> bool {
         self.stored.lock().as_ref().is_some_and(|stored| stored.alone)
     }
@@ -122,7 +123,7 @@ impl ClusterIdentity {
     /// Returns true if the next start would not find the identity that this node has.
     pub(crate) fn is_lost(&self) -> bool {
         let stored = files::read_checked(&self.dir, CLUSTER_ID).map(|text| Some(parse_file(&text?)?.id));
-        // An error may pass, and the check reports it.
+        // A read error does not count as a loss: it may be temporary, and the check of the directory reports it.
         self.id()
             .is_some_and(|id| stored.is_ok_and(|stored| stored != Some(id)))
     }
@@ -184,7 +185,8 @@ pub(crate) fn refusal(dir: &Path, damage: &Problem) -> Error {
     Error::internal(format!("{} {what}. {advice}", dir.join(file).display()))
 }
 
-/// A changed id would isolate the member. This line reveals that change also if the file's copy is lost.
+/// Returns a line with the id's hash. A changed id would isolate the member, and this line reveals the change even if the file's
+/// copy is lost.
 fn check_line(id: ClusterId) -> String {
     format!("check {:016x}", XxHash3_64::oneshot(id.to_string().as_bytes()))
 }
@@ -194,7 +196,8 @@ fn release_line() -> String {
     format!("release {}\n", Release::OWN)
 }
 
-/// Leaves the check out, and then the release, if the file would become too long, also for earlier releases.
+/// Returns the text of `cluster-id`. Omits the check line, and then the release line, if the file would otherwise be too long for
+/// this or an earlier release.
 fn file_text(identity: &Identity, end: &str) -> String {
     let (check, release) = (check_line(identity.id), release_line());
     [
@@ -212,7 +215,8 @@ pub(super) fn parse_file(text: &str) -> Option<Identity> {
     Identity::parse(text).filter(|it| check.is_none_or(|line| line == check_line(it.id)))
 }
 
-/// The line has a hash, because the file's length is limited. It does not match in a clone with another address or list.
+/// Returns the line that `note_turn` stores. The line has a hash of `hosts`, because the file's length is limited. The hash does not
+/// match in a clone with another address or list.
 fn turn(hosts: &[String]) -> String {
     format!("serves {:016x}\n", XxHash3_64::oneshot(hosts.join(",").as_bytes()))
 }

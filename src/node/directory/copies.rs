@@ -31,7 +31,7 @@ pub(super) fn read(dir: &Path, name: &str) -> Option<String> {
     read_with(dir, name, manifest::token)
 }
 
-/// Like `read`, but does without `.probe`. So the copy is intact, but may be outdated.
+/// Like `read`, but takes the token from the manifest instead of `.probe`. So the copy is intact, but may be outdated.
 pub(super) fn read_former(dir: &Path, name: &str) -> Option<String> {
     read_with(dir, name, manifest::former_token)
 }
@@ -49,8 +49,8 @@ pub(super) fn remove(dir: &Path, name: &str) -> io::Result<()> {
     }
 }
 
-/// Renames the copy of the file `name` to `draft`, and opens it for writing. Its block stays allocated, whereas another program
-/// could take one that is freed.
+/// Renames the copy of the file `name` to `draft`, and opens it for writing. The copy's block thus stays allocated, because another
+/// program could take a freed block.
 pub(super) fn reuse(dir: &Path, name: &str, draft: &Path) -> io::Result<fs::File> {
     let file = OpenOptions::new()
         .write(true)
@@ -60,8 +60,8 @@ pub(super) fn reuse(dir: &Path, name: &str, draft: &Path) -> io::Result<fs::File
     Ok(file)
 }
 
-/// The reverse of `reuse`: makes the durably replaced original at `former` the place of the next copy. Its content has no
-/// checksum, so it does not count as one.
+/// The reverse of `reuse`: writes the next copy into `former`, the old version of the file, which has been replaced durably. The old
+/// content has no checksum, so it is never mistaken for a copy.
 pub(super) fn refill(dir: &Path, name: &str, former: &Path) {
     if fs::rename(former, path(dir, name)).is_ok() {
         write_with(dir, name, &mut OpenOptions::new());

@@ -550,8 +550,8 @@ fn put(dir: &Path, name: &str, text: &str) -> Result<()> {
         let mut written = file.write_all(text.as_bytes());
         // While a file is restored from its copy, that copy is the only one.
         let is_copy_outdated = copies::read(dir, name).as_deref() != Some(text);
-        // A member with a full disk must still record a new voter, or it could store no further entry. So the file and its
-        // copy exchange their blocks. One that is freed even for a moment could go to another file.
+        // A member with a full disk must still record a new voter, or it could store no further entry. So the file and its copy
+        // exchange their blocks. A block that is freed even for a moment could go to another file.
         let mut keeps_former = false;
         if is_copy_outdated
             && written.as_ref().is_err_and(is_lack_of_room)

@@ -17,7 +17,7 @@ pub(crate) fn describe(dir: &Path) -> Option<String> {
     let Some(network) = describe_network(dir, pid) else {
         return pid.map(describe_process);
     };
-    // Any other address may be reachable from here, and then the process is the cause.
+    // An address that is not local may be reachable from this namespace. In that case the node's process is the cause.
     let me = files::load_info(dir).ok().flatten();
     let is_local = me.is_some_and(|me| Address::parse_peer(&me.address, "address").is_ok_and(|it| it.is_local()));
     Some(match pid.filter(|_| !is_local) {

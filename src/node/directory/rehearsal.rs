@@ -70,7 +70,7 @@ fn check_rights(dir: &Path, names: &[String]) -> Result<()> {
         match accessat(CWD, &path, access, AtFlags::EACCESS) {
             // The survey decides whether a file may be missing.
             Ok(()) | Err(Errno::NOENT) => {}
-            // Sandboxes refuse this call, so an attempt decides.
+            // Sandboxes refuse `accessat`, so an attempt to open the file decides.
             Err(_) => {
                 let opened = std::fs::File::options().read(true).write(access == write).open(&path);
                 let opened = if path.is_dir() {
@@ -107,7 +107,8 @@ pub(crate) fn restore_records(dir: &Path, log: &RunningLog) -> io::Result<()> {
             ));
         }
     };
-    // First, because a lack of descriptors then ends this function before it counts as a failure of the disk.
+    // The vote comes first, so that a lack of descriptors ends this function before that lack can count as a failure of the
+    // disk.
     tell("the node's vote", log.store.restore_votes(&Reading::Strict.of(dir))?);
     tell("the manifest", log.store.recorder.restore()?);
     tell("the file `starts`", doubt_files::restore_starts(dir, log)?);

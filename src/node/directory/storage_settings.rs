@@ -40,7 +40,7 @@ pub(crate) fn decide(mut config: Config) -> Result<Config> {
 }
 
 /// Applies the defaults of a new directory: `prefers_files`, and a packed log in file mode. Only the process that starts the node
-/// can, because another one may fill the directory until then.
+/// can decide this, because another process may fill the directory until then.
 pub(crate) fn for_directory(mut config: Config) -> Result<Config> {
     let (dir, options) = (&config.dir, &mut config.options);
     let wants_files = options.prefers_files || options.storage == Some(StorageMode::File);

@@ -23,13 +23,13 @@ use crate::tls::Tls;
 /// How long ids are used before the directory is read again.
 const FRESH: Duration = Duration::from_millis(200);
 
-/// The directories that were not closed to this process or its parent when it named them.
+/// The directories that this process or its parent was allowed to access when `note_opened` was called.
 static OPENED: Inherited<Vec<PathBuf>> = Inherited::new();
 static CHANGING: PerProcess<Mutex<()>> = PerProcess::new();
 
 /// Returns a client's address list for a data directory, or for a file in the format of cluster.yaml.
 pub(crate) fn list(path: &Path) -> Result<String> {
-    // A link leads to the directory. A file of another name may list any cluster.
+    // A symbolic link to cluster.yaml or info.yaml leads to the data directory. A file of another name may list any cluster.
     let file = resolve(path)
         .ok()
         .filter(|it| it.ends_with("cluster.yaml") || it.ends_with(files::INFO));
@@ -64,7 +64,7 @@ fn check_id_is_readable(dir: &Path) -> Result<()> {
     )))
 }
 
-/// Returns true also if that file is damaged.
+/// Returns true if the directory has the file `cluster-id`, even a damaged one.
 pub(crate) fn has_id_file(dir: &Path) -> bool {
     dir.join(files::CLUSTER_ID).exists()
 }
@@ -100,8 +100,8 @@ pub(crate) fn check_access(dir: &Path, pinned: Option<ClusterId>) -> Result<()> 
     }
 }
 
-/// Follows the directory's cluster. The last one stays if the directory is deleted, or its disk hangs. A process that cannot
-/// learn the id, such as a child that has changed its user, stays with the first cluster that it uses.
+/// Expects the directory's current cluster. The last known id stays in use if the directory is deleted, or its disk hangs. A
+/// process that cannot learn the id, such as a child that has changed its user, stays with the first cluster that it uses.
 pub(crate) fn follow(dir: &Path) -> Expected {
     let last = Mutex::new((membership(dir), Instant::now()));
     let key = dir.to_string_lossy().into_owned();

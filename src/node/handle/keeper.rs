@@ -265,7 +265,7 @@ impl Keeper {
             });
             config.options.packed_log = Some(has_packed_log(&config.dir));
             self.claims.claim(&config);
-            // Under the lock, so that the last process never takes a departing one for one that stays.
+            // Announced under the lock, so that the last process never mistakes a departing process for one that stays.
             let state = self.state.lock();
             if !state.is_departing {
                 self.claims.announce_serving();

@@ -201,8 +201,8 @@ impl Node {
         }
     }
 
-    /// Starts the node, or attaches to it if it runs in this process already. Returns when it belongs to a cluster, or when it is
-    /// empty and waits for an absent host. In that case a second call waits for the cluster.
+    /// Starts the node, or attaches to it if it runs in this process already. Returns when the node belongs to a cluster, or when
+    /// the node is empty and waits for an absent host. In that case a second call waits for the cluster.
     pub(crate) fn start(&self) -> Result<()> {
         self.start_to(Goal::Serve, true)
     }

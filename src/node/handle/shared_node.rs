@@ -120,7 +120,8 @@ impl SharedNode {
         self.keeper.node.instance().filter(|it| it.check().is_ok())
     }
 
-    /// Returns the cluster to accept while another process runs the node. Damage to the directory's id must not admit all others.
+    /// Returns the cluster to accept while another process runs the node. Damage to the directory's id must not make every other
+    /// cluster acceptable.
     fn expected(self: &Arc<Self>) -> Expected {
         let first = self.stored.lock().clone();
         if first.has_id_file && first.membership.is_none() && !self.is_in_process() {
@@ -205,7 +206,7 @@ impl Drop for SharedNode {
     }
 }
 
-/// Leaves the node to the host's other processes. The last one hands its vote over first.
+/// Leaves the node to the host's other processes. In a cluster of two, the last process first hands the node's vote over.
 fn depart(keeper: &Keeper, claims: &Claims, deadline: Instant) -> Result<()> {
     if let Some(partner) = keeper.announce_departure() {
         keeper.hand_over_if_last(&partner, end_of_drain(deadline));

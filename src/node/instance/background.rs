@@ -76,7 +76,7 @@ impl Background {
     /// database pages.
     pub(crate) fn begin(self: &Arc<Self>, instance: &Arc<Instance>, duties: Run, pages: Run) {
         *self.returns.lock() = files::has_handed_over(instance.dir());
-        // A thread waits until it is listed and detached, so that neither happens after its end.
+        // Each new thread waits for this lock, so that it cannot end before it is listed and detached.
         let mut state = self.state.lock();
         for (name, run, job) in [
             ("dqlite-duties", duties, "join or assign roles"),
@@ -195,7 +195,8 @@ impl Background {
         node.config().has_handed_over.store(true, Ordering::Release);
         let mut returns = self.returns.try_lock_until(deadline)?;
         *returns = false;
-        // Who has no vote has none to take back. But a node that is joining may have one that is not in its log yet.
+        // Only a voter needs to reclaim its role after a restart. But a joining node may be a voter although its log does not say so
+        // yet.
         let votes = self.waits() || node.status().is_ok_and(|it| it.role == Some(Role::Voter as u64));
         if votes && node.config().options.targets.voters > 1 {
             // Whoever leaves a full disk leaves all the same.

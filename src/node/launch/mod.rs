@@ -35,7 +35,8 @@ pub(crate) trait Started: Sized + Send + 'static {
 pub(crate) struct Launch<T> {
     place: String,
     dir: PathBuf,
-    /// Is set before the start changes anything, and only for a caller that may return early.
+    /// The state in which the listed hosts were found. It is set before the start changes anything, and only for a caller that may
+    /// return early.
     arrival: OnceLock<Arrival>,
     state: Mutex<State<T>>,
     changed: Condvar,
@@ -162,7 +163,8 @@ impl<T: Started> Launch<T> {
                 Err(error) if error.kind() == Kind::NoLeader && config.goal == Goal::Serve => error,
                 done => return done,
             };
-            // Those hosts have answered by now, and must not find the port closed for long.
+            // After `AwaitsHosts`, the listed hosts have just answered. No pause follows then, because they must not find the port
+            // closed for long.
             if obstacle.detail() != Detail::AwaitsHosts {
                 pause(obstacle)?;
             }

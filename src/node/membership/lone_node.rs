@@ -23,9 +23,9 @@ use crate::node::instance::{Instance, withdrawals};
 use crate::node::membership::split_cluster::list;
 use crate::node::start::Pause;
 
-/// The timeout for asking the listed hosts. A host that is down delays the start of the first one by that much.
+/// The timeout for asking the listed hosts. A host that is down delays the first host's start by this time.
 const LOOK: Duration = Duration::from_millis(600);
-/// The same for a start that cannot continue without their answers.
+/// The timeout for a start that cannot continue without the listed hosts' answers.
 const LONG_LOOK: Duration = Duration::from_secs(2);
 
 /// A separate cluster that contains a node from this node's configured address list. `find` reports it while this node is the
@@ -61,11 +61,11 @@ impl OtherCluster {
                 .with(format!("a restart will forget this refusal: {error}")),
         }
         .with_detail(Detail::Yielded);
-        // At once, because the engine would still acknowledge the writes of other processes.
+        // The listener closes at once, because the engine would still acknowledge the writes of other processes.
         node.close_listener();
         node.callbacks().lose(verdict.clone());
         if self.was_empty && node.callbacks().has_data() {
-            // If the file stays, the others still wait, and the write can be extracted.
+            // If the file cannot be removed, the other hosts still wait, and the write can be extracted from the directory.
             let _ = files::remove(node.dir(), REPLACED);
             log::error(format_args!(
                 "the node at {} has got its first write just before its refusal. What to do: keep its directory, and restart it",
@@ -177,9 +177,10 @@ fn listed(node: &Instance) -> Vec<String> {
     node.config().cluster.iter().map(ToString::to_string).collect()
 }
 
-/// The log shows this only until the node changes its address. After that, `cluster-id` does.
+/// Returns true if the node's cluster has never had another member. The log shows this only until the node changes its address.
+/// After that, `cluster-id` does.
 fn is_lone(node: &Instance, status: &Status) -> Result<bool> {
-    // That file learns of a second member later than the log, which in turn may have lost it through damage.
+    // `cluster-id` records a second member later than the log does, and the log may have lost that member through damage.
     let is_marked = || node.callbacks().identity().is_alone() && doubt::read(node.dir()).is_none();
     Ok(status.lone || (is_marked() && node.members()?.len() == 1))
 }
@@ -215,7 +216,7 @@ fn look(
     let Some((other, comes_first)) = strongest else {
         return Ok(Some((survey, None)));
     };
-    // They may have joined this cluster since.
+    // The other hosts may have joined this cluster since the survey.
     let status = node.status()?;
     if !is_lone(node, &status)? {
         return Ok(None);

@@ -233,7 +233,7 @@ impl Maintenance {
             self.told_of_voters = 0;
         } else if !changed && voters != self.told_of_voters {
             self.told_of_voters = voters;
-            // The list names all hosts, so the number is intended, or the others are still to come.
+            // If the configured list has that many hosts, the number of voters is intended, or the other hosts have yet to join.
             let is_planned = voters <= config.cluster.len();
             log::warn_if(
                 !is_planned,

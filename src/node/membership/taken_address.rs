@@ -61,14 +61,14 @@ fn needs_address(member: &Report, address: &str) -> bool {
     2 * voters().filter(|it| it.address != address).count() <= voters().count()
 }
 
-/// The founding has written the file. An unknown age counts as young.
+/// Returns true if the node founded its cluster within `BOOT`, by the age of info.yaml. An unknown age counts as young.
 fn is_young(node: &Instance) -> bool {
     let written = node.dir().join(INFO).metadata().and_then(|it| it.modified());
     !written.is_ok_and(|time| time.elapsed().is_ok_and(|age| age > BOOT))
 }
 
-/// Ends this node's service and fails, if it is such a founder and must yield to the cluster of `peer`. `lone_node` looks after a
-/// node with a list.
+/// Ends this node's service and fails, if the node has founded a cluster without a list and must yield to the cluster of `peer`.
+/// `lone_node` handles a node with a list.
 pub(super) fn check(node: &Instance, peer: &str) -> Result<()> {
     let (me, callbacks) = (&node.me().address, node.callbacks());
     if !callbacks.has_founded() || node.config().cluster.iter().any(|it| it.to_string() != *me) || !node.status()?.lone
@@ -118,7 +118,7 @@ pub(super) fn check(node: &Instance, peer: &str) -> Result<()> {
     if let Some(Err(error)) = stored {
         verdict = verdict.with(format!("a restart will forget this refusal: {error}"));
     }
-    // At once, because the engine would still acknowledge the writes of other processes.
+    // The listener closes at once, because the engine would still acknowledge the writes of other processes.
     node.close_listener();
     callbacks.lose(verdict.clone());
     Err(verdict)

@@ -37,8 +37,8 @@ pub(crate) fn needs_other_hosts(config: &Config) -> bool {
 }
 
 impl Arrival {
-    /// Returns None if the cluster has a leader. Call it before the node listens: as soon as the founder has this node's answer, it
-    /// closes its port for a moment, and would seem absent.
+    /// Asks the listed hosts for their state. Returns None if the cluster has a leader. Call it before the node listens: as soon as
+    /// the founder has this node's answer, the founder closes its port for a moment, and would seem absent.
     pub(crate) fn look(config: &Config) -> Option<Self> {
         let others = config.cluster.iter().filter(|it| **it != config.address);
         let others: Vec<String> = others.map(ToString::to_string).collect();

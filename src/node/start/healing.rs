@@ -146,7 +146,8 @@ fn keep_members(dir: &Path, damage: &Damage) -> Result<()> {
         members.clone_from(&damage.members);
     }
     for member in &damage.last_members {
-        // It may as well have left since. As a spare it is awaited only if it can have the last copy of a write.
+        // The member may have left since, so it is added as a spare. A spare is awaited only if it can have the last copy of a
+        // write.
         if members
             .iter()
             .all(|it| it.id != member.id && it.address != member.address)

@@ -36,7 +36,7 @@ impl Plan {
         }
         match files::load_join(&config.dir)? {
             Some(Join::Reset) => return Ok(Self::Reset),
-            // It has asked nobody yet to be taken in, and may still found a cluster.
+            // The node has not asked any cluster to add it yet, and may still found a cluster.
             Some(Join::New) => return founding::decide(config, address),
             Some(Join::Pending) => return Ok(Self::Join),
             None => {}

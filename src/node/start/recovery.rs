@@ -67,7 +67,7 @@ fn check_others(config: &Config, others: &[String], former: Option<&Entry>) -> R
         }
         let leader = &answer.leader;
         if ask(leader)?.is_some_and(|named| named.leader == *leader) {
-            // The lost members may have founded it, and its users would not notice a second cluster.
+            // The lost members may have founded that leader's cluster, whose users would not notice a second cluster.
             if is_stranger(&config.dir, leader, config.tls.as_deref()) {
                 return Err(Error::misuse(format!(
                     "the node at the member's address {other} still has a leader, {leader}, which belongs to another cluster than \

@@ -211,7 +211,7 @@ fn certificates_in_the_directory_secure_the_node() {
     let node = start().unwrap();
     assert!(!leads(None) && leads(Some(&tls)));
     node.stop().unwrap();
-    // The setting holds only while it is given.
+    // `accepts_plain` applies only to the starts for which it is set.
     node.configure(|config| {
         config.accepts_plain = Some(true);
         Ok(())

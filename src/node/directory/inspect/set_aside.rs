@@ -23,8 +23,8 @@ const ADVICE: &str = "Copy the directory first. To get these writes back, move a
     program has written since, and remove the prefix corrupt-TIME- from the names. If other members have the writes, start this one \
     with an empty directory. To continue without them, move all corrupt-* away";
 
-/// Returns a problem if another program has set segments aside. It is severe if they are packed, unless a node of this library has
-/// run since: that may have got the entries from its leader long ago.
+/// Returns a problem if another program has set segments aside. The problem is severe if the segments are packed, unless a node of
+/// this library has run since: that node may have got the entries from its leader long ago.
 pub(super) fn find(dir: &Path, names: &[String]) -> Option<Problem> {
     let parts = names
         .iter()

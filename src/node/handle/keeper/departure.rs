@@ -89,7 +89,8 @@ impl Node {
         }
     }
 
-    /// Keeps a join from making the node one of two voters after `partner` has found that it is none.
+    /// Makes a joining node give up its vote. Otherwise the join could make the node one of two voters after `partner` has found
+    /// no partner.
     fn forgo_vote_if_joining(&self) {
         if let Some(node) = self.instance().filter(|it| it.background().waits()) {
             let deadline = end_of_drain(Instant::now() + limits::STOP.get());

@@ -37,7 +37,7 @@ fn stop_nodes() {
     crate::db::report_worker_reads(limit);
     let deadline = end_of_drain(limit);
     let (stopping, stopped) = mpsc::channel::<()>();
-    // The extension's transactions continue after a takeover, so only handles need the stop.
+    // The extension's transactions continue after a takeover, so a node needs a clean stop only if it has handles.
     let (keepers, of_extension): (Vec<_>, Vec<_>) =
         (keepers.iter().filter_map(Weak::upgrade)).partition(|it| it.claims.sees_handles());
     let partners: Vec<_> = of_extension.iter().map(|it| it.withdraw_extension()).collect();

@@ -53,7 +53,7 @@ impl EngineCallbacks {
 
 impl engine::Owner for EngineCallbacks {
     fn prepare(&self) -> Result<Start> {
-        // Another process may have been here since we looked.
+        // Another process may have used the directory since this start read info.yaml.
         let known = files::load_info(&self.dir)?;
         let is_me = |known: &Entry| (known.id, &known.address) == (self.me.id, &self.me.address);
         if known.as_ref().is_some_and(|known| !is_me(known)) && known != self.known {
@@ -102,7 +102,7 @@ impl engine::Owner for EngineCallbacks {
         };
         match net::dial_secured(&address, self.tls.as_deref(), Instant::now() + DIAL_PEER) {
             Ok((socket, session)) => {
-                // Without it the link is as good as others' are.
+                // The limit only speeds up the detection of a crash, so the connection also works without it.
                 let _ = net::keep_little_unsent(&socket);
                 let copy = socket.try_clone().ok().map(Into::into);
                 Reach::Connected(Dialled {
