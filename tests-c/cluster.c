@@ -522,7 +522,7 @@ static int lighter_votes(void *lighter)
 	return ask_roles(roles) && roles[*(int *)lighter] == DQLITEPY_VOTER && count(roles, DQLITEPY_VOTER) == 3;
 }
 
-/* When a voter is gone, the lighter one of the others takes its place. The order of the joins decides which nodes vote at first. */
+/* When a voter is gone, the spare with the lower weight replaces it. The order of the joins decides which nodes vote at first. */
 static void weights(void)
 {
 	struct mix want = { 3, 0, 2 };

@@ -15,7 +15,7 @@ struct client {
 	runner run;
 	uint64_t dice;
 	int number, call;
-	/* What the model expects of the present call, and the rows of each. */
+	/* What the model expects of the present call, and the rows of each call. */
 	int code, runs, rows[CALLS];
 };
 
