@@ -117,7 +117,7 @@ pub(crate) fn is_same_path(one: impl AsRef<Path>, other: impl AsRef<Path>) -> bo
     real_path(one) == real_path(other)
 }
 
-/// Returns the options that the file may set. It writes `--no-mount` as `mount = false`.
+/// Returns the options that the file may set. In the file, `--no-mount` is `mount = false`.
 pub(crate) fn options() -> Vec<Arg> {
     let run = Run::augment_args(Command::new("run"));
     run.get_arguments()
@@ -304,7 +304,7 @@ fn normalize_switch(option: &Arg, value: &mut Value) {
             .get_value_names()
             .is_some_and(|names| names.iter().any(|it| it == "SWITCH"))
     {
-        // A plain false would count as a missing key.
+        // The switch is stored as a word, because a plain false would count as a missing key.
         *value = if is_on { "yes" } else { "no" }.into();
     }
 }

@@ -23,8 +23,8 @@ enum Rule {
     Should,
 }
 
-/// The keys in the program's notes that have to agree. Any other key should. A node reports the rules for its own settings.
-/// Only the members that have a key are compared.
+/// The keys in the program's notes whose values must agree among the members. All other keys have `Rule::Should`. A node reports
+/// the rules for its own settings. Only the members that have a key are compared.
 const SETTINGS: [(&str, Rule); 7] = [
     ("files", Rule::Must),
     ("except", Rule::Must),
@@ -61,7 +61,7 @@ fn hosts(members: &[Member]) -> Vec<Host<'_>> {
     hosts
 }
 
-/// Adds the node's settings to the program's. An application that embeds its node has only the former.
+/// Adds the node's settings to the program's. An application that embeds its node has only the node's settings.
 fn all_settings(member: &Member) -> Option<Note> {
     let mut note = member.answer.as_ref()?.note.clone().unwrap_or_default();
     if let Some(setup) = member.setup() {

@@ -28,7 +28,7 @@ pub struct Note {
     /// Why another file or path of the command would make the next start fail.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) start_problem: Option<String>,
-    /// The node accepts no clients until the cluster is restored, or has the store of its backup.
+    /// The node accepts no clients until the cluster is restored, or has claimed the store of its backup.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub holds_clients: bool,
     /// The name of the systemd unit.

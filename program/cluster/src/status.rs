@@ -56,7 +56,7 @@ pub fn status(options: Status, local: &[Finding]) -> Result<i32> {
     let own = connect::own_address(&cluster.addresses);
     let _running = Running::client(&client);
     loop {
-        // First, because the search for a leader takes its whole timeout then.
+        // A refusal is reported first, because the search for a leader would then take its whole timeout.
         let refusal = refusal::of(&cluster.addresses).inspect(|it| warn(&format!("Fault: {it}")));
         let mut found = match look(&client, &addresses, watch.is_none()) {
             Err(failure) if watch.is_some() && failure.is_interrupt() => return Ok(0),
@@ -113,7 +113,8 @@ fn look(client: &Client, addresses: &str, writes: bool) -> Result<Report> {
     survey.add_program(|leader| Leases::connect(leader, PATIENCE_MS));
     survey.add_files(|leader| connect::session(leader, dqlitepy_files::DATABASE, PATIENCE_MS));
     let mut verdict = Verdict::of(&survey);
-    // The list needs a member's certificate, and a silent member must not delay the status for long again.
+    // Errors are ignored, because listing sessions needs a member's certificate. The timeout is short, so that a silent member
+    // does not delay the status for long a second time.
     if let Some(leader) = &survey.leader
         && let Ok(found) = connect::client(leader, 1000)?.sessions()
     {
@@ -234,7 +235,7 @@ fn row(member: &Member) -> Vec<String> {
         // The first digits of a checksum suffice for a comparison by eye.
         storage.map(|it| format!("{:.8} at {}", it.checksum, it.changed_index)),
     ];
-    // Nodes of go-dqlite answer without saying this.
+    // A node of go-dqlite is reachable, but does not report these values.
     let unknown = if member.reachable { "unknown" } else { "-" };
     cells.map(|cell| cell.unwrap_or_else(|| unknown.to_owned())).into()
 }

@@ -48,7 +48,7 @@ pub struct Member {
     /// How many entries of the leader's log it lacks.
     pub behind: Option<u64>,
     pub leader: bool,
-    /// Whether it is asked to test its disk with a write.
+    /// Whether the member is asked to test its disk with a write.
     #[serde(skip)]
     pub writes: bool,
 }
@@ -436,7 +436,7 @@ impl Member {
         let other = members
             .iter()
             .find(|it| it.id == Some(id) && it.reachable && it.is_voter() && it.incompatibility().is_none())?;
-        // Another node at that address, another cluster or an incompatible release is a fault of its own.
+        // Another node at that address, another cluster or an incompatible release is reported as a separate fault.
         let is_same_cluster = other.cluster_id().is_none_or(|its| Some(its) == self.cluster_id());
         (is_same_cluster && other.answering_id().is_none_or(|its| its == id)).then_some(other)
     }

@@ -28,7 +28,7 @@ pub fn hazards(survey: &Survey) -> Vec<Finding> {
     }
     for member in &survey.members {
         found.extend(failing_start(member));
-        // The remedy would give our list to another project.
+        // A node of another cluster gets no finding about its list, because the remedy would give it our members' addresses.
         let ids = member.cluster_id().zip(survey.cluster_id.as_deref());
         let is_ours = ids.is_none_or(|(its, ours)| its == ours);
         found.extend(missing_list(member).filter(|_| is_ours && survey.members.len() > 1));
@@ -81,7 +81,8 @@ fn shared_host(members: &[Member], leader: &Member) -> Option<Finding> {
     let crowd = Vec::from_iter(crowd.iter().map(|it| it.address.as_str())).join(" and ");
     let version = leader.answer.as_ref()?.version.as_deref();
     Some(Finding {
-        // go-dqlite and 0.9 never move the vote, and an upgrade member by member waits for the check.
+        // Only a warning under go-dqlite and 0.9: they never move the vote, and a fault would block a rolling upgrade, which
+        // waits for the check to pass.
         is_fault: version.is_some_and(|it| !it.starts_with("0.9.")),
         text: format!(
             "the voters {crowd} share a host, while that of {} has no voter",
@@ -123,7 +124,7 @@ fn missing_voters(members: &[Member], leader: &Member) -> Option<Finding> {
             "start or replace the unreachable members (docs/operating/clusters.md)",
         ));
     }
-    // In a pair the operator chooses the voters, unless `voters` is 2. One from go-dqlite has a stand-by.
+    // In a pair the operator chooses the voters, unless `voters` is 2. A pair that comes from go-dqlite has a stand-by.
     let has_copy_by_choice = |it: &Member| !it.is_spare() && it.setup().is_none_or(|setup| setup.voters > 2);
     if wanted == 2 && members.len() == 2 && members.iter().all(has_copy_by_choice) {
         return Some(Finding {
@@ -184,7 +185,7 @@ pub(super) fn removed(address: &str, survey: &Survey) -> Option<Finding> {
     })
 }
 
-/// With an empty directory, such a member would found a second cluster.
+/// Reports a member that lists no other member. With an empty directory, it would found a second cluster.
 fn missing_list(member: &Member) -> Option<Finding> {
     let address = &member.address;
     member.setup()?.cluster.iter().all(|it| it == address).then(|| {
@@ -222,7 +223,7 @@ pub(super) fn way_back(survey: &Survey) -> Option<String> {
     if survey.leader.is_some() || kept.is_empty() {
         return None;
     }
-    // After a recovery such a node would serve beside the other hosts' cluster.
+    // A node that waits for listed hosts is not advised to recover, because it would then serve beside those hosts' cluster.
     if let Some(lone) = kept
         .iter()
         .find(|it| it.answer.as_ref().is_some_and(|it| it.awaits_hosts))

@@ -3,8 +3,8 @@
 use dqlitepy::ErrorKind;
 use dqlitepy_base::failure::Result;
 
-/// Returns the list of the directory that a marker or a configuration file names. Returns None if that file's addresses have to do,
-/// because the node has never started here.
+/// Returns the list of the directory that a marker or a configuration file names. Returns None if the node has never started
+/// here; the caller then uses the file's own addresses.
 pub fn stored(dir: &str) -> Result<Option<String>> {
     match dqlitepy::directory_cluster(dir) {
         Err(error) if error.kind() == ErrorKind::Invalid => Ok(None),
@@ -12,7 +12,7 @@ pub fn stored(dir: &str) -> Result<Option<String>> {
     }
 }
 
-/// Completes a directory's list. Without any id, the process stays with the first cluster that it uses.
+/// Adds the cluster's identity to a directory's list. Without any id, the process stays with the first cluster that it uses.
 pub fn identified(list: &str, pinned: Option<&str>) -> String {
     match pinned {
         Some(id) => format!("{list},cluster_id={id}"),

@@ -24,7 +24,8 @@ pub struct Marker {
 impl Marker {
     /// Returns None if the file is no marker.
     pub fn read(path: &str) -> Option<Result<Self>> {
-        // This comes first, because the resolved path of the data directory of `run` may lead into its own mount.
+        // Type and size are checked before the path is resolved, because the resolved path of the data directory of `run` may
+        // lead into the mount of `run` itself.
         fs::metadata(path)
             .ok()
             .filter(|found| found.is_file() && found.len() <= LONGEST)?;
@@ -98,7 +99,7 @@ impl Marker {
         let path = self.path.to_str().filter(|path| !path.contains(char::is_control));
         let origin = path.map(|path| format!("{origin}{path}\n")).unwrap_or_default();
         let mut text = format!("{PREFIX}{VERSION}\n{}{origin}end\n", lines.collect::<String>());
-        // A file of such a size may be a database, so `has_usual_size` excludes it.
+        // Avoids a multiple of 512 bytes. A file of such a size may be a database, so `has_usual_size` excludes it.
         if text.len().is_multiple_of(512) {
             text.push('\n');
         }
@@ -117,7 +118,8 @@ impl Marker {
         write().map_err(file_failed(&self.path))
     }
 
-    /// Records this marker as its database's, by the text in the file `written`. Fails if this host has another one.
+    /// Records that this marker stands for the database that the file `written` names. Fails if this host has another marker for
+    /// that database.
     pub fn claim_database(&self, written: &Path) -> Result<()> {
         let record = || {
             let target = Target::of(&self.path, &format::read(written)?.ok()?)?;

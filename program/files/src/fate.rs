@@ -51,7 +51,7 @@ pub(crate) enum Fact {
     Ordered,
     Directory,
     EqualsIndexed,
-    /// The file is longer than its entry, and begins with that content.
+    /// The file is longer than its entry, and begins with the entry's content.
     Grown,
     /// The mount has made the last change of the indexed file, and no `close` has promised to keep it.
     LeftByMount,

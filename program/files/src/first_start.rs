@@ -46,7 +46,7 @@ impl FirstStart<'_> {
             return Ok(Some((*other).to_owned()));
         }
         if reported.is_empty() {
-            // In a session of its own, because the setting would make another one fail after a change of the leader.
+            // Uses a separate session, because a session that has set auto_vacuum would fail after a change of the leader.
             room::make_shrinkable(&store::open_session(&replica.node)?)?;
         }
         let (mut writer, _) = Writer::claim(&replica.node, &replica.gate, "")?;

@@ -281,7 +281,8 @@ fn complete_rename(replica: &mut Replica, writer: &mut Writer) -> Result<()> {
     })
 }
 
-/// Does the same for an export, which has no lease. `databases` are the paths that it has written.
+/// Completes an interrupted rename of a directory for an export, which has no lease. `databases` are the paths that the export
+/// has written.
 fn complete_exported_rename(replica: &mut Replica, databases: &[String]) -> Result<()> {
     let before = replica.state()?;
     let are_below = |directory: &str| databases.iter().any(|it| it.starts_with(&format!("{directory}/")));
@@ -308,7 +309,7 @@ fn complete_exported_rename(replica: &mut Replica, databases: &[String]) -> Resu
     Ok(())
 }
 
-/// A folder that still has the directory lacks the rename, and has to follow the stored files.
+/// If the folder still has the directory `from`, it has missed the rename. It then has to follow the stored files.
 fn expect_rename(replica: &mut Replica, from: &str) {
     if replica.root.open(from.as_ref()).is_ok_and(|it| it.is_some()) {
         replica.index.is_intact = false;
@@ -356,7 +357,7 @@ fn listen(node: &Node, gate: &Weak<Gate>) {
     };
     while watch().is_err() {
         let Some(gate) = gate.upgrade() else { return };
-        // A change could go unnoticed now. So the host looks for itself, and reports it if it cannot.
+        // While the watch fails, a change could go unnoticed. So the host checks the stored files itself, and reports a failure.
         gate.has_news.store(true, Ordering::SeqCst);
         drop(gate);
         thread::sleep(Duration::from_millis(500));

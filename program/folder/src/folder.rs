@@ -258,7 +258,7 @@ impl Change<'_> {
             self.impose(&path.to_string_lossy(), &row);
             return Ok(());
         }
-        // A release before 0.5 has created it.
+        // A release before 0.5 has created the outdated file.
         if let Some(mode) = database.mode.filter(|_| *former == File::Outdated) {
             draft
                 .as_file()

@@ -49,7 +49,8 @@ pub struct SqlServer {
 }
 
 impl SqlPort {
-    /// Call it before the node starts, which counts the descriptors. The other members reach this host at `node_address`.
+    /// Binds the port. Call it before the node starts, because the start counts the open descriptors. The other members reach
+    /// this host at `node_address`.
     pub fn bind(options: &SqlOptions, address: &str, directory: &str, node_address: &str) -> Result<Self> {
         let public = options.sql_cert.as_deref().zip(options.sql_key.as_deref());
         let certificates = Arc::new(Certificates::new(directory.as_ref(), public)?);
@@ -191,7 +192,7 @@ fn place_for_members(clients: SocketAddr, node_address: &str) -> Option<SocketAd
 /// Returns the sockets that cover both `at`, to which `first` is bound, and if possible `place`.
 fn add_listener(first: Socket, at: SocketAddr, place: SocketAddr) -> io::Result<Vec<Socket>> {
     let warn = |error: &io::Error| log::warn!("other members cannot forward SQL to {place}: {error}");
-    // No second socket can listen beside one for every interface, although some kernels let it bind.
+    // A wildcard socket replaces `first`, because both cannot listen on one port, although some kernels let both bind.
     if includes(place, at) {
         drop(first);
         return Ok(vec![bind(place).inspect_err(warn).or_else(|_| bind(at))?.0]);

@@ -22,7 +22,7 @@ pub struct Health {
     failed: Option<(Duration, Duration)>,
     /// How much of that time the cluster has held the program up, and until when.
     excused: (Duration, Duration),
-    /// The cluster was still holding it up then.
+    /// The cluster was still holding the program up at the last call of `excuse`.
     was_held: bool,
     /// A whole check has been excused without proof.
     has_guessed: bool,
@@ -46,7 +46,8 @@ impl Health {
         let (sum, until) = self.excused;
         let (since, is_held) = (now.saturating_sub(until), held >= LONG_WAIT);
         let has_ended = replace(&mut self.was_held, is_held) && !(is_held && held >= since);
-        // That wait may have lasted through this check. Only one gets this benefit, or others' waits would protect a hung program.
+        // The wait seen last time has ended, perhaps only at the end of this check, so the whole check is excused. Only one check
+        // gets this benefit, or other processes' waits would protect a hung program.
         if has_ended && !replace(&mut self.has_guessed, true) {
             self.excused = (sum + since, now);
         } else if is_held {

@@ -146,7 +146,7 @@ impl NodeOptions {
             *store = store.as_deref().and_then(other).or(store.take());
         }
         let identity = self.restore_identity.as_ref().map(Secret::expose);
-        // The option may have the key itself.
+        // The option may hold the key itself instead of a path.
         if let Some(path) = identity.filter(|it| Path::new(it).exists()).and_then(other) {
             self.restore_identity = Some(path.into());
         }

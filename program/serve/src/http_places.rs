@@ -35,7 +35,7 @@ impl HttpPlaces {
     }
 }
 
-/// Returns the one of a node's address and listening address at which other hosts reach it.
+/// Returns whichever of a node's `address` and `bind` other hosts can reach.
 pub(super) fn reached_at<'a>(address: &'a str, bind: &'a str) -> &'a str {
     if is_name_of_loopback(address) { bind } else { address }
 }

@@ -14,7 +14,8 @@ use super::status::{StatusPage, Vantage};
 /// Serves the page at `place` until a signal ends the process.
 pub fn serve_status(cluster: &Cluster, place: &str) -> Result<i32> {
     let given = connect::prepare(&cluster.addresses, &cluster.connect)?;
-    // A cluster without a leader needs the page most, but a wrong address or certificate would never give one.
+    // A missing leader is only a warning, because the page is needed most then. A wrong address or certificate is an error,
+    // because the page would never show anything.
     match connect::client(&given, cluster.connect.timeout_ms(2))?.leader() {
         Err(error) if error.kind() == dqlitepy::ErrorKind::Invalid => return Err(error.into()),
         Err(error) => warn(&format!("Warning: {error}")),

@@ -150,7 +150,7 @@ impl<'a> Server<'a> {
         Ok(is_started)
     }
 
-    /// Returns whether this failure of `start` gives the exit code 78. Most do so only with `--service`.
+    /// Returns whether this failure of `start` gives the exit code 78. Most permanent failures do so only with `--service`.
     pub fn forbids_restart(&self, failure: &Failure) -> bool {
         failure.cause == Cause::NoBackup
             || (self.options.service && manager::is_permanent(failure, self.directory.as_ref(), &self.address))

@@ -293,7 +293,8 @@ impl Catalog {
             })
         };
         let (timed, numbered) = (newest_in(Format::V1), newest_in(Format::V2));
-        // During an upgrade, a member of 0.2 may have written last. A time in the future does not prove that.
+        // During an upgrade, a member of 0.2 may have written last. But a state of version 1 with a time in the future does not
+        // count as newer.
         let is_newer = |timed: &Found<'_>| {
             let state = timed.state();
             numbered.is_none_or(|numbered| {
@@ -407,8 +408,8 @@ pub fn damaged_times(catalog: &Catalog) -> impl Iterator<Item = (Time, Time)> {
     catalog.histories.iter().filter_map(span)
 }
 
-/// Tells the operator that the cluster has lost the end of this history, and how to get it back. A twin's history looks the
-/// same, but must not replace the original's data.
+/// Tells the operator that the cluster has lost the end of this history, and how to get those writes back. A twin's history looks
+/// the same, but must not replace the original's data.
 pub fn setback_warning(store: &dyn Store, database: &str, history: &History) -> Result<String> {
     let end = history.states.last().map_or(history.id.began, State::end);
     let (cluster, note) = (history.id.cluster, Note::Kept(history.id).path(database));

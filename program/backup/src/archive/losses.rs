@@ -36,7 +36,8 @@ pub(crate) fn has_backups(store: &dyn Store) -> Result<bool> {
     Ok(false)
 }
 
-/// Returns the sorted names of the databases that the store should have and lacks. Only those that `is_wanted` cost requests.
+/// Returns the sorted names of the databases that the store should have and lacks. Names that `is_wanted` rejects are skipped,
+/// and cost no requests.
 pub(crate) fn lost(store: &dyn Store, is_wanted: impl Fn(&str) -> bool) -> Result<Vec<String>> {
     let mut lost = Vec::new();
     for name in databases_in(store, "notes/", Format::V2)? {

@@ -55,7 +55,7 @@ impl Chain<'_> {
         self.steps.iter().any(|step| step.is_encrypted)
     }
 
-    /// Whether the history is encrypted to other keys. All its files have the same recipients, so the smallest one is asked.
+    /// Whether the history is encrypted to other keys. All its files have the same recipients, so only the smallest is read.
     pub(crate) fn needs_other_key(&self, identities: &Identities) -> bool {
         let smallest = self.steps.iter().min_by_key(|step| step.file_bytes);
         smallest

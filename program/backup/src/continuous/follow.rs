@@ -208,7 +208,7 @@ impl Supervisor {
     }
 
     fn note_confirmed(&mut self) {
-        // An idle database is confirmed by the cluster alone, which says nothing about the store.
+        // The cluster alone confirms an idle database, without the store. So the metrics advance only while the store is sound.
         let is_sound = !self.is_store_failing && !self.followed.values().any(|it| it.is_damaged);
         if let Some(confirmed) = self.confirmed().filter(|_| is_sound) {
             self.job.metrics.confirm(confirmed);
@@ -384,7 +384,8 @@ impl Supervisor {
             let mut names = self.job.databases.clone();
             if names.is_empty() && keeps("deleted_during_restart") {
                 names = catalog::databases(&*self.job.target.store)?;
-                // Many notes must not delay the heartbeat. After a failure, the next search tries again.
+                // This runs in the background, because writing many notes would delay the heartbeat. The next search repeats it
+                // after a failure.
                 let (job, survey, stored) = (Arc::clone(&self.job), survey.clone(), names.clone());
                 self.pools
                     .upkeep
@@ -464,7 +465,7 @@ impl Supervisor {
         if is_complete {
             self.job.metrics.confirm(stopped);
         }
-        // An heir may have been restored since the cluster was lost, and new marks would outdate its record.
+        // An heir may have been restored since the cluster was lost, and new marks would outdate the heir's record of descent.
         if first.is_some() || self.surveyed.is_some_and(|surveyed| surveyed.elapsed() < EXPIRY) {
             self.end_histories(idle);
         }

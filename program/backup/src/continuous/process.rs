@@ -16,7 +16,8 @@ pub(super) fn this_host() -> u64 {
     }
 }
 
-/// Whether another process of this host has that id. One that was killed and restarted may have got its former id.
+/// Whether another process of this host has the id `pid`. Our own id does not count, because a restarted process may get the id
+/// of its killed predecessor.
 pub(super) fn is_other_process(pid: i32) -> bool {
     let other = Pid::from_raw(pid.max(0)).filter(|pid| *pid != getpid());
     other.is_some_and(|pid| test_kill_process(pid) != Err(Errno::SRCH))

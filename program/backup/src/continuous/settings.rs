@@ -1,7 +1,7 @@
 //! Compares the settings of the continuous backups of one cluster through their store, the only place that they share.
 //!
-//! Each process of `backup --follow` keeps a file with its settings, also while it waits. The active member with `--backup` has
-//! them in its lease, and the members compare theirs by their notes.
+//! Each process of `backup --follow` keeps a file with its settings, also while it waits. The active member with `--backup`
+//! writes its settings into its lease, and the members compare their settings through their notes.
 
 use std::process;
 use std::time::Duration;
@@ -18,11 +18,11 @@ use crate::store::Store;
 use crate::writing::job::Job;
 
 const FOLDER: &str = "notes/peers/settings";
-/// Uploads cost money, and settings change only with a restart.
+/// How often the file is rewritten. That can be rare: uploads cost money, and settings change only with a restart.
 const RENEW_EVERY: Duration = Duration::from_secs(60);
-/// The settings of a process that was killed on another host count for so long. It also allows for clocks that differ.
+/// How long the settings of a process that was killed on another host still count. This includes a margin for clock skew.
 const EXPIRY: Duration = Duration::from_secs(300);
-/// A longer list would not fit into what `read_json` reads, and counts as all databases.
+/// The longest list of databases that fits into what `read_json` reads. A longer list is announced as "all databases".
 const MOST_DATABASES: usize = 150;
 
 /// Describes the settings that can delete or expose the backups of another process.
@@ -61,7 +61,7 @@ fn announced(store: &dyn Store) -> Result<Vec<(String, Value)>> {
     Ok(found)
 }
 
-/// Describes a difference between two running backups of the same database. The text follows the store's name.
+/// Describes a difference between two running backups of the same database. The caller puts the store's name before the text.
 pub fn difference(store: &dyn Store, cluster: ClusterId) -> Result<Option<String>> {
     let mut all = Vec::from_iter(announced(store)?.into_iter().map(|(_, settings)| settings));
     let lease = read_json(store, LEASE)?.filter(|lease| lease["stopping"] != true);
@@ -72,14 +72,14 @@ pub fn difference(store: &dyn Store, cluster: ClusterId) -> Result<Option<String
         .find_map(|one| all.iter().find_map(|other| compare(one, other))))
 }
 
-/// Says what `one` does to the backups of `other`.
+/// Describes how the settings `one` harm the backups that are made with the settings `other`, if they do.
 fn compare(one: &Value, other: &Value) -> Option<String> {
     if let (Some(own), Some(others)) = (one["databases"].as_array(), other["databases"].as_array())
         && !own.iter().any(|name| others.contains(name))
     {
         return None;
     }
-    // As JSON, a name has no control characters.
+    // The host name is printed as JSON, which escapes control characters.
     let [first, second] = [one, other].map(|it| format!("process {} on {}", it["pid"], it["name"]));
     let keep = |it: &Value| it["keep"].as_u64().unwrap_or(u64::MAX);
     let harm = match (one["recipients"].as_u64(), other["recipients"].as_u64()) {
@@ -109,7 +109,7 @@ impl<'a> Announcement<'a> {
         }
     }
 
-    /// Writes the file if that is due. After a failure the next call tries again.
+    /// Writes the file if the cluster has changed or `RENEW_EVERY` has passed. After a failure the next call tries again.
     pub(super) fn renew(&mut self, cluster: ClusterId) {
         let store = &*self.job.target.store;
         if self
@@ -122,7 +122,8 @@ impl<'a> Announcement<'a> {
             return;
         }
         if self.written.replace((cluster, Moment::now())).is_none() {
-            // Killed processes have left their files. One that stays only costs each check a request.
+            // Deletes the files that killed processes have left. A failure is harmless: a stale file only costs each check a
+            // request.
             let files = announced(store).unwrap_or_default();
             for (path, _) in files.iter().filter(|(path, it)| *path != self.path && !is_alive(it)) {
                 let _ = store.delete(path);
@@ -130,7 +131,7 @@ impl<'a> Announcement<'a> {
         }
     }
 
-    /// Removes the file. After a failure it expires.
+    /// Removes the file. If the removal fails, the file expires by itself.
     pub(super) fn withdraw(self) {
         if self.written.is_some() {
             let _ = self.job.target.store.delete(&self.path);

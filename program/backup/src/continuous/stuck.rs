@@ -7,14 +7,14 @@ use crate::writing::metrics::Metrics;
 
 #[derive(Default)]
 pub(super) struct Failures {
-    /// The count of failures at the last look.
+    /// The count of failures at the last call of `note`.
     count: u64,
-    /// The first and the last look that found new failures, since the backup has fallen behind.
+    /// The times of the first and the last call of `note` that found new failures since the backup has fallen behind.
     period: Option<(Moment, Moment)>,
 }
 
 impl Failures {
-    /// Must be called only when the cluster and the store have just answered.
+    /// Records new failures. Call it only when the cluster and the store have just answered, so that outages do not count.
     pub(super) fn note(&mut self, metrics: &Metrics, is_active: bool) {
         let (now, count) = (Moment::now(), metrics.failures());
         if !is_active || metrics.age() < EXPIRY {

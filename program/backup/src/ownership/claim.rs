@@ -2,9 +2,9 @@
 //!
 //! Only an *heir* may claim a store that has an owner: a cluster that was restored from the store, or recovered from an owner.
 //!
-//! A copy for tests is an heir too. Only the old owner tells it from a successor: the successor's is dead. A continuous backup
-//! therefore rewrites a heartbeat file, and an heir watches that file before it claims the store. Once it has seen a
-//! heartbeat, it records that and never claims the store by itself.
+//! A copy for tests is an heir too. It differs from a successor only in that the old owner is still alive. A continuous backup
+//! therefore rewrites a heartbeat file, and an heir watches that file before it claims the store. An heir that sees a new
+//! heartbeat records itself as a rival, and never claims the store by itself.
 
 use std::time::Duration;
 
@@ -51,7 +51,7 @@ pub struct Verdict {
     pub succession: Succession,
     /// Is set once, when the cluster claims the store without having an earlier owner's data.
     pub warning: Option<String>,
-    /// The cluster owns the store, which has data of an earlier one that it may lack.
+    /// The cluster owns the store, which has data of an earlier cluster that the owner may lack.
     pub has_left_data: bool,
 }
 
@@ -119,7 +119,7 @@ pub struct Claimant {
     /// previous owner was alive, and may have writes that this cluster lacks.
     pub restored_at: Option<Value>,
     cache: Option<Cache>,
-    /// The earlier owners without an heir, and the warning about them, which takes many listings.
+    /// The earlier owners without an heir, and the warning about them. It is cached, because building it takes many listings.
     left: (Vec<ClusterId>, Option<String>),
 }
 
@@ -235,8 +235,8 @@ impl Claimant {
     ) -> Result<Standing> {
         let (asked, clusters) = (Moment::now(), (cluster, owners.current()));
         let mut ids = Vec::from_iter(source.recovered_from()?.into_keys());
-        // A data directory can keep its note long after the restored cluster has got the store. The note says nothing about a
-        // cluster that is recovered from that one.
+        // A data directory can keep its note long after the restored cluster has got the store. So a cluster that was recovered
+        // from an owner ignores the note.
         if owners.all().iter().any(|owner| ids.contains(owner)) {
             self.restored_at = None;
         }
@@ -254,7 +254,8 @@ impl Claimant {
         ids.push(cluster);
         let (restores, others): (Vec<_>, Vec<_>) =
             (owners.pending_restores().into_iter()).partition(|it| ids.contains(&it.cluster));
-        // The store may have refused the record of a first start's restore. This refusal is not recorded, so a restore ends it.
+        // `restored_at` also proves a restore, because the store may have rejected the record of a first start's restore. The
+        // cluster is not recorded as a rival here, so a later restore lets it claim the store.
         if needs_restore && restores.is_empty() && self.restored_at.is_none() {
             return Ok(Standing::Refused);
         }
@@ -284,7 +285,8 @@ impl Claimant {
         owners.forget_outdated_restores(store, cluster, digest)?;
         owners.record_recovery(store, source, cluster, digest)?;
         owners.record(store, cluster, Event::Claimed)?;
-        // The clusters of earlier drills will lack this one's writes. A store may forbid deletions.
+        // Deletes the records of earlier drills, whose clusters will lack the new owner's writes. Errors are ignored, because a
+        // store may forbid deletions.
         for drill in others.iter().filter(|_| keeps("earlier_drill")) {
             let _ = store.delete(&drill.path());
         }

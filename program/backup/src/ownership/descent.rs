@@ -13,7 +13,7 @@ use crate::store::Store;
 /// No database has this folder, because a leading dot in a database's name is escaped.
 pub const FOLDER: &str = "v2/.clusters";
 
-/// Names the latest record in `FOLDER`, so that a running backup need not list that to notice it.
+/// Names the latest record in `FOLDER`, so that a running backup need not list the folder to notice a new record.
 pub(crate) const CHANGED: &str = "notes/owners.json";
 
 /// Tells running backups of a new record. After a failure they notice it at their next listing.
@@ -52,11 +52,11 @@ impl Descent {
         format!("{FOLDER}/{}", self.name())
     }
 
-    /// `digest` describes the source's backups at the time of a restore. A record with an empty one is never outdated,
-    /// and lets retention delete nothing.
+    /// Writes the record. `digest` describes the source's backups at the time of a restore. A record with an empty digest is
+    /// never outdated, and lets retention delete nothing.
     pub fn record(self, store: &dyn Store, digest: &str) -> Result<()> {
         store.write(&self.path(), digest.as_bytes())?;
-        // A repeated restore has the same name.
+        // The digest is announced too, because the record of a repeated restore has the same name.
         announce(store, &format!("{} {digest}", self.name()));
         Ok(())
     }

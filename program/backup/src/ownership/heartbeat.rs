@@ -127,10 +127,10 @@ pub(super) fn forget_signs(store: &dyn Store, cluster: ClusterId) -> Result<()> 
     store.delete(&single_backup_path(cluster))
 }
 
-/// What the last backup of a cluster has left.
+/// The time and the kind of a cluster's last backup.
 pub struct Sign {
     pub time: Time,
-    /// Then a step or a mark follows each new version of a database within seconds, even if no page has changed.
+    /// If true, a step or a mark follows each new version of a database within seconds, even if no page has changed.
     pub is_continuous: bool,
 }
 

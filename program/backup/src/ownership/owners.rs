@@ -133,10 +133,11 @@ pub struct Owners {
     /// Oldest first.
     records: Vec<Record>,
     descents: Vec<Descent>,
-    /// Those of `descents` that a restore has recorded, with its digest. The others come from an operator, from a restore into
-    /// an owner, or from a recovery, whose log may have diverged. They end the warnings, but allow no deletion.
+    /// Those of `descents` that a restore has recorded, with its digest. The others come from an operator, from a restore into an
+    /// owner, or from a recovery, whose log may have diverged. Those others end the warnings, but let retention delete nothing.
     proven: Vec<Descent>,
-    /// The clusters of which the operator wants no warning. A record of descent would also change what a restore reads.
+    /// The clusters of which the operator wants no warning. A record of descent would end the warning too, but would also change
+    /// what a restore reads.
     dismissed: Vec<ClusterId>,
 }
 
@@ -187,8 +188,8 @@ impl Owners {
         Ok(is_outdated && keeps("outdated_restore"))
     }
 
-    /// Before a cluster's first claim, deletes its outdated records of restores. They would let its backup delete the only
-    /// copy of the later writes.
+    /// Before a cluster's first claim, deletes its outdated records of restores. Such a record would let the cluster's backup
+    /// delete the only copy of the source's later writes.
     pub fn forget_outdated_restores(&mut self, store: &dyn Store, cluster: ClusterId, digest: Digest) -> Result<()> {
         if self.last_claim(cluster).is_some() {
             return Ok(());
@@ -203,8 +204,9 @@ impl Owners {
         Ok(())
     }
 
-    /// Deletes a cluster's records of other sources than `latest`, whose data a restore is about to replace. Before its first
-    /// claim it has stored none of that data, so they would let its backup delete the only copy.
+    /// Deletes a cluster's records of descent from other sources than `latest`, because a restore is about to replace the data
+    /// from those sources. Before its first claim the cluster has backed up none of that data, so the records would let its
+    /// backup delete the only copy.
     pub fn forget_replaced_restores(&self, store: &dyn Store, cluster: ClusterId, latest: ClusterId) -> Result<()> {
         if self.last_claim(cluster).is_some() || !keeps("replaced_restore") {
             return Ok(());
@@ -244,7 +246,8 @@ impl Owners {
         Ok(())
     }
 
-    /// Returns an owner from which `cluster` was recovered, if that has stored later log entries, which no restore has brought back.
+    /// Returns an owner from which `cluster` was recovered, if that owner has stored later log entries that no restore has
+    /// brought back.
     pub fn ahead_of_recovery(
         &self,
         store: &dyn Store,
@@ -337,8 +340,8 @@ impl Owners {
         self.succession(cluster).members.get(1).copied().filter(|_| !has_source)
     }
 
-    /// Returns the owners before and after `cluster` from which no other one has got its data, the newest first. Dismissed
-    /// ones are left out.
+    /// Returns the owners before and after `cluster` whose data no other owner has got, the newest first. Dismissed owners are
+    /// left out.
     pub fn without_heir(&self, cluster: ClusterId) -> Vec<ClusterId> {
         let mut members = self.succession(self.current()).members;
         if !members.contains(&cluster) {

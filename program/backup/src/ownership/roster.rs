@@ -66,7 +66,7 @@ pub fn not_carried_over(
     digest: Digest,
 ) -> Option<String> {
     let describe = |id: &ClusterId| {
-        // The failure must neither prevent a restore of another cluster, nor hide this one.
+        // A cluster that cannot be listed is still named, and must not prevent the restore of another cluster.
         let Ok(mut stored) = digest(store, &owners.lineage(*id)).map(|it| it.databases) else {
             return Some(format!("--from-cluster {id} (cannot be listed)"));
         };

@@ -11,7 +11,7 @@ use crate::cluster::source::{Source, Survey};
 use crate::store::Store;
 use crate::variation::keeps;
 
-/// Follows the store's name.
+/// The caller puts the store's name before this text.
 pub const PROBLEM: &str =
     "has backups of two nodes with one cluster id, so one runs in a copy of the other's data directory";
 pub const REMEDY: &str =
@@ -24,7 +24,7 @@ pub fn has_written(store: &dyn Store, source: &dyn Source, survey: &Survey) -> R
     };
     for (leader, term) in signers(store, cluster)? {
         let is_ahead_of = |it: &Survey| it.cluster == cluster && it.leader != leader && term >= Some(it.term);
-        // `survey` may be older than the file, and a new survey is not.
+        // `survey` may be older than the signer's file, so a new survey has to confirm the result.
         if is_ahead_of(survey) && is_ahead_of(&source.survey()?) && !source.members()?.contains(&leader) {
             return Ok(keeps("twin"));
         }

@@ -17,7 +17,8 @@ use crate::ownership::heartbeat::{read_json, signers};
 use crate::ownership::owners::Owners;
 use crate::store::Store;
 
-/// Lets a first deployment start from the store while that has no backup. Returns false, and changes nothing, if it has one.
+/// Marks a store without backups as new, so that a first deployment may start from it. Returns false, and changes nothing, if the
+/// store has a backup.
 pub fn create_store(store: &dyn Store) -> Result<bool> {
     if has_backups(store)? {
         return Ok(false);

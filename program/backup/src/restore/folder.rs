@@ -233,7 +233,7 @@ pub(super) fn outline(store: &dyn Store) -> Result<Plan> {
     plan?.with_warning(store)
 }
 
-/// Makes a plan for the moment of the catalog's state, if that has completed a cycle.
+/// Makes a plan for the moment of the catalog's state, if that state completes a cycle.
 fn at_catalog(
     catalog: &Choice,
     paths: &Paths,

@@ -79,7 +79,7 @@ pub struct Member<'a> {
     pub directory: &'a Path,
     /// The node's backup, if it goes to the store from which the node restores.
     pub continuation: Option<&'a Job>,
-    /// Its program has `--files`.
+    /// Whether the member's program runs with `--files`.
     pub needs_files: bool,
     /// Is called again and again during the restore, and returns false to cancel it.
     pub proceed: &'a dyn Fn() -> bool,
@@ -100,7 +100,7 @@ impl FirstStart {
         cluster: Option<ClusterId>,
     ) -> Result<Option<Self>> {
         let file = Path::new(directory).join(PENDING_FILE);
-        // Ours is empty. Any other file with that name is the user's.
+        // The file that this program writes is empty. Any other file with that name is the user's.
         let is_resumed = file.symlink_metadata().is_ok_and(|it| it.is_file() && it.len() == 0);
         let is_new = || !dqlitepy::inspect_directory(directory).is_ok_and(|found| found["node"]["address"].is_string());
         if !(is_resumed || (store.is_some() && is_new())) {
@@ -185,7 +185,8 @@ impl FirstStart {
                         first_start::require_store(&**store, cluster_of(member)?)?;
                         losses::has_backups(&**store)
                     };
-                    // Without the founder's claim, this member must not serve in place of a store that is missing.
+                    // If the store has backups, an empty member waits for the founder's claim. If the store is missing, the
+                    // member fails rather than serve an empty cluster.
                     let expects_claim = if is_empty { has_backups() } else { Ok(false) };
                     if began.elapsed() >= CLAIM_WAIT || matches!(expects_claim, Ok(false)) {
                         expects_claim.map_err(explain)?;
@@ -375,7 +376,7 @@ fn restore(origin: &Origin, member: &Member<'_>, claim: &Session) -> Result<()> 
     } else if member.needs_files && plan.choices.iter().any(|choice| choice.path.is_some()) {
         report_once(claim, "all files of --files")?;
     }
-    // This may be a drill, so it starts. But without a record of descent, no other process can back it up to this store.
+    // This may be a drill, so the cluster starts. It gets no record of descent, so the store refuses its backups.
     if let Some(objection) = repetition.filter(|_| member.continuation.is_none()) {
         log::warn!("the store will refuse backups of this cluster: {objection}");
         return Ok(());
@@ -387,7 +388,8 @@ fn restore(origin: &Origin, member: &Member<'_>, claim: &Session) -> Result<()> 
     Ok(())
 }
 
-/// Fails unless an earlier start has. The claim stays meanwhile, so the other members do not start the program either.
+/// Fails with a report of `missing`, unless an earlier start has done so. The claim stays meanwhile, so the other members do not
+/// start the program either.
 fn report_once(claim: &Session, missing: &str) -> Result<()> {
     if !text_rows(claim, "SELECT name FROM sqlite_schema WHERE name = 'reported'")?.is_empty() {
         return Ok(());

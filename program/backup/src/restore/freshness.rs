@@ -23,14 +23,14 @@ const CONTINUOUS_LIMIT: Duration = Duration::from_secs(60);
 /// The same for single backups, as in the alert `DqlitepyBackupOld`.
 const SINGLE_LIMIT: Duration = Duration::from_secs(3600);
 
-/// Why a store is stale. The texts follow the store's name.
+/// Why a store is stale. The caller puts the store's name before each text.
 #[derive(Debug)]
 pub enum Staleness {
     /// A restore would read another cluster's backups, or would have to choose.
     Foreign(String),
     /// A copy of the cluster's data directory writes to the store too.
     Twins,
-    /// The cluster was restored from the store, and its backup has not taken that over yet.
+    /// The cluster was restored from the store, and its backup has not claimed the store yet.
     Unclaimed(String),
     /// No backup runs.
     Silent(String),
@@ -48,7 +48,7 @@ pub fn judge(store: &dyn Store, survey: &Survey, warnings: &mut Vec<String>) -> 
     warnings.clear();
     let listed = survey.databases.as_ref().ok_or_else(cannot_list)?;
     let owners = Owners::load(store)?;
-    // The survey is as old as the check's wait, during which heartbeats continue.
+    // Ages count from now, and not from the survey, because heartbeats continue while the check waits.
     let (owner, now) = (owners.current(), Moment::now().wall);
     if owners.has_twins() {
         return Ok(Some(Staleness::Twins));
@@ -72,7 +72,7 @@ pub fn judge(store: &dyn Store, survey: &Survey, warnings: &mut Vec<String>) -> 
         return Ok(Some(Staleness::Silent("has no backup of this cluster".to_owned())));
     };
     let limit = if is_continuous { CONTINUOUS_LIMIT } else { SINGLE_LIMIT };
-    // A time in the future would hide a dead backup for as long.
+    // A time far in the future is not recent either. It would hide a dead backup until the clock reaches it.
     let is_recent = |time: Time| now.since(time).max(time.since(now)) <= limit;
     let when = |time: Time| match time > now {
         true => format!("at {time}, so a clock is wrong"),
@@ -91,7 +91,7 @@ pub fn judge(store: &dyn Store, survey: &Survey, warnings: &mut Vec<String>) -> 
         false => roster::not_carried_over(store, &owners, cluster, &owners.without_heir(cluster), digest::of_store),
     });
     warnings.extend_from_slice(&plan.losses);
-    // The other warning of a choice is about its age, which is judged below.
+    // Only a choice's warning about a wrong clock is passed on. Its age is judged below.
     warnings.extend(
         plan.choices
             .iter()

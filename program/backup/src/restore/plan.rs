@@ -115,7 +115,8 @@ impl Plan {
             is_rewound: self.digest.is_none(),
         };
         let digest = Owners::load(store).and_then(|owners| {
-            // An owner's histories from before the restore would replace the source's, and it may be lost before it stores more.
+            // A restore into an owner gets an empty digest, which lets retention delete nothing. Otherwise the owner's histories
+            // from before the restore would replace the source's, and the owner may be lost before its next backup.
             if owners.all().contains(&descent.cluster) && keeps("restore_into_owner") {
                 return Ok(String::new());
             }
@@ -147,7 +148,7 @@ impl Plan {
         Self::of(store, keys, &wanted, named, time, cluster)?.with_warning(store)
     }
 
-    /// Sets `warning`. That can take many listings, so the partial plans within a restore do without it.
+    /// Sets `warning`. Building the warning can take many listings, so the partial plans within a restore do without it.
     pub(super) fn with_warning(mut self, store: &dyn Store) -> Result<Self> {
         let owners = Owners::load(store)?;
         let mut left = owners.without_heir(self.cluster);
@@ -267,8 +268,8 @@ impl Plan {
     }
 }
 
-/// Fails if an unrelated predecessor's state would stand in for one of the chosen cluster that retention may have deleted.
-/// Retention deletes a history only behind a later one of the same database.
+/// Fails if an unrelated predecessor's state would stand in for a state of the chosen cluster that retention may have deleted.
+/// Retention deletes a history only if the same database has a later history.
 fn refuse_unrelated(
     store: &dyn Store,
     owners: &Owners,

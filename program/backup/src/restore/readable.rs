@@ -36,7 +36,8 @@ impl Split {
         Self { all, open }
     }
 
-    /// Returns the state that a restore with all keys would fetch. A deletion and damage show in the names alone.
+    /// Returns the state that a restore with all keys would fetch. Returns None for a deletion or a damaged state, which the file
+    /// names reveal without a key.
     fn wanted(&self, time: Option<Time>) -> Option<Found<'_>> {
         self.all
             .choose(time)
@@ -69,7 +70,7 @@ impl Split {
     }
 }
 
-/// Removes the histories that need other keys. Fails if a database would get an older state for that.
+/// Removes the histories that need other keys. Fails if a database would get an older state as a result.
 pub(super) fn narrow(
     store: &dyn Store,
     keys: &Identities,
@@ -91,7 +92,7 @@ pub(super) fn narrow(
             Catalog::load(store, &catalog.database, succession, Scope::All)?,
         ))
     })?;
-    // If the keys open nothing, the fetch fails, and tells a wrong key from an altered header.
+    // A database with no readable history passes here. Its fetch then fails, and can tell a wrong key from an altered header.
     let lacking = || {
         splits
             .iter()

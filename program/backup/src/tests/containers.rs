@@ -44,7 +44,7 @@ struct Model {
     random: Random,
     /// The databases after each entry of the log.
     log: RefCell<BTreeMap<u64, moments::Values>>,
-    /// The backup has given its cycles up, as it does while it lags.
+    /// The backup reads each database on its own instead of in cycles, as it does while it lags.
     reads_separately: bool,
     world: World,
     node: Node,

@@ -68,7 +68,7 @@ struct Model {
     staging: Staging,
     /// The ids that production has had.
     production: Vec<ClusterId>,
-    /// How many of them were replaced without a proof of descent. Retention keeps the last history of each.
+    /// How many of those clusters were replaced without a proof of descent. Retention keeps the last history of each.
     unproven: usize,
     /// For each of production's databases, the true times of its changes and the new values.
     changes: BTreeMap<&'static str, Vec<(i64, Option<u64>)>>,

@@ -16,7 +16,7 @@ pub fn note(target: &Target, survey: &Survey, stored: &[String]) -> Result<()> {
     if !survey.has_tables() {
         return Ok(());
     }
-    // The catalog of `run` tells which of its databases a restore needs.
+    // Databases with generated names are skipped, because the catalog of `run` tells which of them a restore needs.
     let is_absent = |name: &str| {
         !is_generated(name)
             && !survey.find(name).is_some_and(Listed::has_tables)

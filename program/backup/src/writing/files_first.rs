@@ -1,6 +1,6 @@
-//! Holds a state of a database back until the store has the files of `run --files` that it may refer to.
+//! Holds a state of a database back until the store has the files of `run --files` that the state may refer to.
 //!
-//! It serves while each database is read on its own: by name, or while the backup lags.
+//! This is needed while each database is read on its own: by name, or while the backup lags.
 
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;

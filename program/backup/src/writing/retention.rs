@@ -33,7 +33,7 @@ pub fn apply(target: &Target, cluster: ClusterId, database: &str) -> Result<usiz
     }
     // The owners are read after the histories, so that they include the writer of each.
     let owners = Owners::load(store)?;
-    // Nothing tells whose a history of twins is.
+    // Twins share an id, so nothing shows which of them has written a history. Retention then deletes nothing.
     if owners.has_twins() {
         return Ok(0);
     }

@@ -231,7 +231,8 @@ fn has_unrecorded_deletion(
     Ok(inherits && descends)
 }
 
-/// Lets the operator remove the histories of a deleted database. After a failure, a restore asks to remove the notes too.
+/// Notes a database's deletion, so that the operator may remove its histories. Errors are ignored: a restore then asks the
+/// operator to remove the notes too.
 pub(super) fn note_deletion(target: &Target, database: &str) {
     let _ = Note::Deleted.write(&*target.store, database);
     for cluster in Notes::load(&*target.store, database).unwrap_or_default().stored {
@@ -447,7 +448,7 @@ impl Writer {
     }
 
     /// Whether the mark in the store names the last step, and has reached the surveyed version. A version can rise while all
-    /// pages stay the same, and the check would take that for lost steps.
+    /// pages stay the same, and `status --check --backup` would take a mark that lags for lost steps.
     pub fn is_marked(&self, survey: &Survey) -> bool {
         let version = survey.find(&self.database).map(|it| it.version);
         self.mark

@@ -182,8 +182,9 @@ fn read(
 fn commit_step(options: &Changes, state: &mut State, mut header: Header) -> Result<()> {
     let (path, last, position) = (state.path.clone(), state.header.clone(), header.position());
     let (failed, is_first, time) = (file_failed(&path), last.step == 0, Time::now());
-    // A new folder must continue above the numbers that the consumer has seen, and the log's index restarts after a rebuild.
-    // Later steps only count, so a clock that jumps cannot disturb them. Milliseconds stay exact as a JSON number.
+    // The first step's number is the time: a new folder must continue above the numbers that the consumer has seen, and the log's
+    // index restarts after a rebuild. Later steps add 1, so a clock that jumps cannot disturb them. Milliseconds stay exact as a
+    // JSON number.
     let step = if is_first { time.0.max(1) } else { last.step + 1 };
     let mut lines = BufWriter::with_capacity(64 << 10, state.create_lines().map_err(&failed)?);
     let mut out = |line: &str| writeln!(lines, "{line}").map_err(&failed);

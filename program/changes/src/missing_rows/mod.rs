@@ -59,10 +59,10 @@ struct Tally<'a> {
 
 /// A table's comparison with its past.
 struct Survey<'a> {
-    /// Lacks the missing rows.
+    /// The counts so far, which do not include `missing` yet.
     tally: Tally<'a>,
     missing: Vec<Row>,
-    /// Is read only if a missing row has no key.
+    /// The table's last rows. They are read only if a missing row has no key.
     tail: Option<Tail>,
 }
 
@@ -151,7 +151,8 @@ impl<'a> RowCopy<'a> {
         Ok(Outcome(tallies))
     }
 
-    /// Needs the write lock. Other writers, or the triggers of an earlier table, may have added rows since the survey.
+    /// Inserts the rows that are still missing; the caller must have the write lock. Other writers, or the triggers of an earlier
+    /// table, may have added rows since the survey.
     fn insert_missing<'t>(&self, mut survey: Survey<'t>) -> Result<Tally<'t>> {
         let table = survey.tally.table;
         let mut arrivals = loop {
@@ -186,7 +187,7 @@ impl<'a> RowCopy<'a> {
         Ok(tally)
     }
 
-    /// Needs a transaction, so that the tail belongs to the compared state.
+    /// Finds a table's missing rows. The caller must have a transaction, so that the tail belongs to the compared state.
     fn survey<'t>(&self, table: &'t Table) -> Result<Survey<'t>> {
         let mut missing = Vec::new();
         let tally = self.compare(table, |row| missing.push(row))?;

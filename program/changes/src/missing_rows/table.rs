@@ -65,7 +65,7 @@ pub(super) enum Standing {
     KeyIsTaken,
 }
 
-/// Whether the table has refused a row, and the transaction continues. A trigger may have rolled it back.
+/// Whether the table has refused a row, and the transaction continues. A trigger may have rolled the transaction back.
 pub(super) fn is_refusal(error: &dqlitepy::Error, present: &Live<'_>) -> bool {
     let code = error.sqlite_code().map(|code| code & 0xff);
     matches!(code, Some(SQLITE_CONSTRAINT | SQLITE_MISMATCH)) && present.session.in_transaction()
@@ -160,7 +160,7 @@ impl Table {
         })
     }
 
-    /// Each row of the census stands for only one row of the past state.
+    /// Looks a past row up in the census. A match is removed, so that each present row matches only one past row.
     pub(super) fn standing(&self, census: &mut Census, row: &Row) -> Standing {
         match census.counts.get_mut(&self.fingerprint(row)) {
             Some(count) if *count > 0 => {
@@ -172,7 +172,7 @@ impl Table {
         }
     }
 
-    /// Returns None if all the missing rows can be looked up by their keys.
+    /// Reads the table's last rows. Returns None if they are not needed, because all missing rows can be looked up by their keys.
     pub(super) fn tail(&self, present: &Live<'_>, missing: &[Row]) -> Result<Option<Tail>> {
         if missing.iter().all(|row| self.key_of(row).is_some()) {
             return Ok(None);
@@ -292,7 +292,7 @@ impl Table {
         let session = present.session;
         let targets: Vec<_> = rows.iter().map(|row| self.target(row)).collect();
         session.execute_batch("SAVEPOINT missing_rows")?;
-        // Only an unusual text gives a row a statement of its own.
+        // Consecutive rows with the same SQL go in one request. Only an unusual text value gives a row different SQL.
         for group in targets.chunk_by(|a, b| a.0 == b.0) {
             let sets = group.iter().map(|(_, parameters)| &parameters.0);
             match session.execute_many(&format!("INSERT OR ABORT {}", group[0].0), sets) {

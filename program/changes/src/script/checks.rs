@@ -41,7 +41,7 @@ pub(super) fn has_columns(table: &Table, missing: usize, encoding: Encoding) -> 
 
 /// Returns what has to follow the `condition` of a row, so that the row is found only with these values.
 ///
-/// A row value has no limit on its depth, as a chain of AND has.
+/// It compares row values, because a chain of AND could exceed SQLite's limit on the depth of expressions.
 pub(super) fn and_values(table: &Table, row: &Row, encoding: Encoding) -> String {
     let columns = table.columns.iter().zip(&row.values).enumerate();
     let (names, values): (Vec<_>, Vec<_>) = columns
@@ -69,9 +69,9 @@ pub(super) fn before_drop(out: &mut Output<'_>, old: &Database<'_>, object: &Obj
     let Object { kind, name, sql, .. } = object;
     let (schema, encoding) = (&old.schema, old.schema.encoding);
     match schema.table(name).filter(|_| *kind == Kind::Table) {
-        // ALTER TABLE may have given an equal table another text.
+        // A table is checked by its content and not by its SQL text, which ALTER TABLE may have changed.
         Some(table) => whole_table(out, old, table)?,
-        // The stored text may end with a comment.
+        // Only the beginning is compared, because the stored text may end with a comment.
         None => out.check(&format!(
             "EXISTS ({} AND instr(sql, {}) = 1)",
             schema_row(*kind, name, encoding),
@@ -117,7 +117,7 @@ pub(super) fn all_rows(out: &mut Output<'_>, old: &Database<'_>, table: &Table) 
     let mut count = 0_u64;
     for row in old.rows(table) {
         let row = row?;
-        // Columns can hide the rowid of a table without a key.
+        // There is no condition if the table has no key and its columns hide all names of the rowid.
         let identity = condition(table, &row, &mut |value| exact_literal(value, encoding));
         out.check(&format!(
             "EXISTS (SELECT 1 FROM {name} WHERE {}{})",

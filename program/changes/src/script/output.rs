@@ -2,8 +2,8 @@
 //!
 //! Shells remove one CR before each LF, also inside quotes. A program passes the script on as it is.
 //!
-//! Each check that holds adds a row to a temporary table. One that fails is an error, at which most readers stop. `sqlite3`
-//! without `-bail` continues, so the script counts those rows before it commits, and rolls back if one is missing.
+//! Each check that holds adds a row to a temporary table. A check that fails is an error, at which most readers stop. `sqlite3`
+//! without `-bail` continues, so the script counts those rows before it commits, and rolls back if a row is missing.
 
 use dqlitepy_base::failure::Result;
 use dqlitepy_common::sql::Tokens;
@@ -61,7 +61,8 @@ impl Output<'_> {
         self.add_check("1, total_changes()")
     }
 
-    /// One row without a trigger needs no statement journal. That would make a search index write, and so alter `changes()`.
+    /// Inserts one row into `CHECKS`. A single row without a trigger needs no statement journal. Opening a journal would make a
+    /// search index write its pending changes, and so alter `changes()`.
     fn add_check(&mut self, values: &str) -> Result<()> {
         self.checks += 1;
         self.statement(&format!("INSERT INTO {CHECKS} VALUES ({values})"))
@@ -75,7 +76,8 @@ impl Output<'_> {
 
     /// Prints a statement that has to change exactly one row.
     ///
-    /// A statement that does not compile leaves `changes()` alone. But then it also repeats the number in the column `edits`.
+    /// A statement that does not compile leaves `changes()` as it was, perhaps at 1. The UNIQUE column `edits` catches that case:
+    /// it gets the number of rows changed so far, which then repeats.
     pub(super) fn edit(&mut self, sql: &str) -> Result<()> {
         self.begin_checks()?;
         self.statement(sql)?;

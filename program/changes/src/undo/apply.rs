@@ -23,7 +23,7 @@ pub(super) fn apply(live: &Live<'_>, plan: &mut Plan, former: &Former) -> Result
             "cascades are on, probably because the leader has changed. What to do: try again",
         ));
     }
-    // Writers wait meanwhile, so children are scanned only if their parents change, or if triggers may write elsewhere.
+    // A scan of a child table keeps writers waiting. So it runs only if parent keys change, or if triggers may write elsewhere.
     let runs_triggers = plan.triggers.iter().any(|(_, is_active)| *is_active);
     let mut checks = Vec::new();
     for reference in &plan.references {

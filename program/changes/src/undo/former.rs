@@ -1,4 +1,7 @@
-//! Knows the orphans of the state to which an undo returns. They may come back, because they are no new violations.
+//! Finds the orphans that the database had in the state to which an undo returns.
+//!
+//! An *orphan* is a row whose foreign key has no parent row. An undo fails if it would add orphans. But an orphan that the former
+//! state already had is no new violation, so `apply` lets it come back.
 
 use std::collections::HashSet;
 
@@ -10,18 +13,22 @@ use super::references::{Columns, Orphans, Reference};
 use crate::render::json;
 use crate::states::file::FileState;
 
+/// Where the former state's orphans are looked up.
 pub(super) enum Former {
+    /// The former state as a database file.
     State(FileState),
-    /// The results of `record` in a saved undo.
+    /// For `undo --saved`, which takes an earlier undo back: the results of `record` that the earlier undo has saved.
     Saved(Vec<Json>),
 }
 
 impl Former {
-    /// Returns how many rows had no parent, at least for the keys of `suspects`.
+    /// Counts the former state's orphans of one foreign key, by their key values. The result covers at least the values in
+    /// `suspects`, and may leave others out.
     pub(super) fn orphans(&self, reference: &Reference, suspects: &Orphans) -> Result<Orphans> {
         match self {
             Self::State(file) => find(&Database::open(file)?, reference, suspects),
             Self::Saved(records) => {
+                // An entry is `[key values, count]`, as `record` writes it.
                 let parse = |entry: &Json| {
                     let key: Option<_> = entry[0].as_array()?.iter().map(json::parse).collect();
                     key.zip(entry[1].as_u64())
@@ -39,16 +46,19 @@ impl Former {
     }
 }
 
-/// Describes the orphans that an undo has removed, so that it can be taken back.
+/// Describes as JSON the orphans that an undo has removed. The undo saves this record, so that taking the undo back may add them
+/// again.
 pub(super) fn record(reference: &Reference, removed: &Orphans) -> Json {
     let entry = |(key, count): (&Vec<Value>, &u64)| json!([key.iter().map(json::stored).collect::<Json>(), count]);
     json!({"foreign_key": label(reference), "keys": removed.iter().map(entry).collect::<Json>()})
 }
 
+/// Identifies a foreign key in a record, by its tables and columns.
 fn label(Reference { child, parent }: &Reference) -> Json {
     json!([child.table, child.names, parent.table, parent.names])
 }
 
+/// Counts the child rows of `state` that have a key in `suspects` and no parent row.
 fn find(state: &Database<'_>, Reference { child, parent }: &Reference, suspects: &Orphans) -> Result<Orphans> {
     let mut orphans = Orphans::new();
     if let Some(table) = state.schema.table(&child.table) {
@@ -61,6 +71,7 @@ fn find(state: &Database<'_>, Reference { child, parent }: &Reference, suspects:
             }
         }
     }
+    // Drops the keys that have a parent. Without the parent table, all the counted rows are orphans.
     if let Some(table) = state.schema.table(&parent.table) {
         let mut missing: HashSet<_> = orphans
             .keys()
@@ -79,7 +90,8 @@ fn find(state: &Database<'_>, Reference { child, parent }: &Reference, suspects:
     Ok(orphans)
 }
 
-/// Returns None if only SQLite could compare the key. It then counts as one that had a parent.
+/// Converts a key to the form in which the parent's columns compare it. Returns None if only SQLite could compare the key. `find`
+/// then assumes that the key had a parent, so the undo may not add such an orphan.
 fn comparable(parent: &Columns, table: &Table, key: &[Value]) -> Option<Vec<Value>> {
     let parts = parent.names.iter().zip(key);
     parts

@@ -234,7 +234,7 @@ fn figures(plan: &Plan) -> impl Iterator<Item = (&String, [u64; 5])> {
     all.filter(|(_, figures)| *figures != [0; 5])
 }
 
-/// A user who wants deleted rows back may overlook that the period's new rows go.
+/// Warns that the undo also deletes the period's new rows, which a user who wants deleted rows back may overlook.
 fn warn_of_new_rows(plan: &Plan) {
     let total = |index: usize| figures(plan).map(|(_, figures)| figures[index]).sum::<u64>();
     let (inserted, deleted) = (total(0), total(2));
@@ -319,7 +319,8 @@ fn checked_plan(live: &Live<'_>, request: &mut Request, options: &Undo) -> Resul
     let plan = Plan::new(live, request, &options.stale_indexes)?;
     if request.schema_version != schema_version {
         moves::refuse_renumbered_rows(live, &plan, &mut request.wanted)?;
-        // The rowids now hold until the next VACUUM, so the plan under the write lock need not read whole tables again.
+        // The rowids are now known to be valid until the next VACUUM, so the plan under the write lock need not read whole tables
+        // again.
         request.schema_version = schema_version;
     }
     if !options.stable_keys {

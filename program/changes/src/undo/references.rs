@@ -84,7 +84,7 @@ impl Reference {
         let (mut keys, mut affects_others) = ([Vec::new(), Vec::new()], false);
         changes.read(tables, |index, batch| {
             let table = &tables[index];
-            // Rows lack their virtual generated columns.
+            // The changed rows lack virtual generated columns, so a key with such a column cannot be followed.
             affects_others |= [&self.child, &self.parent].iter().any(|side| {
                 side.table.eq_ignore_ascii_case(&table.name)
                     && side.names.iter().any(|name| table.column(name).is_none())

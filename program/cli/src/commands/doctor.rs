@@ -63,9 +63,10 @@ fn examine(directory: &str) -> Result<Directory> {
     Ok(found)
 }
 
-/// Creates a file without a name, as a start does. A stopped node's directory may be a copy that is read-only on purpose.
+/// Tests the directory by creating an unnamed file, as a start does. A failure is severe only for a running node, because a
+/// stopped node's directory may be a copy that is read-only on purpose.
 fn unwritable(directory: &str, is_running: bool) -> Option<Problem> {
-    // These concern the caller's rights or the flag, and say nothing about the disk.
+    // These errors concern the caller's rights or O_TMPFILE, and say nothing about the disk.
     const OTHERS: [Errno; 6] = [
         Errno::ACCESS,
         Errno::PERM,

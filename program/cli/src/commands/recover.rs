@@ -93,7 +93,7 @@ fn recover_or_move(options: &Recover) -> Result<i32> {
     }
     check_majority(&found)?;
     let plan = plan(options, found)?;
-    // Otherwise the library decides before the plan is shown.
+    // Checks before the plan is shown or confirmed. With --yes, the recovery itself makes the same check.
     if options.dry_run || !options.confirm.yes {
         plan.node()?.check_recovery()?;
     }
@@ -234,7 +234,7 @@ fn plan(options: &Recover, mut found: Vec<Directory>) -> Result<Plan> {
     let kept = found.iter().filter_map(Directory::id).collect();
     let others = found.iter().map(absolute).collect::<Result<Vec<_>>>()?;
     let path = absolute(&base)?;
-    // A recovery that has run in this second has left its copy.
+    // The copy's name contains a time. An earlier recovery in the same second may have taken that name.
     let time = (now..now + 60).find(|time| !destination(&path, *time, false).exists());
     let copy = |directory: &PathBuf| destination(directory, time.unwrap_or(now), *directory != path);
     let Identity { id, address: before } = base.node.clone().unwrap_or_default();
@@ -335,7 +335,8 @@ impl Plan {
         let before = modifications(&self.base).ok();
         node.recover().inspect_err(|_| {
             if before.is_some() && modifications(&self.base).ok() == before {
-                // A copy that stays only takes room.
+                // The failed recovery has changed nothing, so the copy is needless. If the removal fails, the copy only takes
+                // room.
                 let _ = fs::remove_dir_all(&self.copies[0]);
             }
         })?;

@@ -215,7 +215,7 @@ fn from_command_line(given: Settings) -> Result<Settings> {
 
 /// Returns the value of `mount` for `--files` without an option. Only the operator may choose to do without the mount.
 fn choose_mount(host: &Host<'_>, settings: &Settings, config: &Place) -> Result<bool> {
-    // A repetition keeps the choice, and leaves the folder of a running service alone.
+    // A repeated setup keeps the earlier choice, and leaves the folder of a running service alone.
     if let Ok(Some(earlier)) = config.read() {
         return earlier.mount().ok_or_else(|| {
             Failure::new(format!(

@@ -21,18 +21,18 @@ pub(crate) enum FolderSign {
 pub(crate) fn standing(sees: impl Fn(FolderSign) -> bool) -> Standing {
     use FolderSign::*;
     match sees(WasLastActive) {
-        // A folder without any of its files was rather emptied by an operator, who expects them back. A missing volume is no
-        // deletion either.
+        // Only a folder that is present can continue. One without any of its files was probably emptied by an operator, who
+        // expects the files back. A missing volume is no deletion either.
         true if sees(IsIntact) && sees(IsPresent) => Standing::Continues,
         true if sees(HasBooted) => Standing::Rebooted,
         true => Standing::Stopped,
-        // A power loss may have kept the bytes of an edit, and lost its ctime.
+        // A host that has booted only follows, because a power loss may have kept the bytes of an edit and lost its ctime.
         false if !sees(HasBooted) && sees(WasStoring) && sees(WasActiveHere) => Standing::Replaced,
         false => Standing::Follows,
     }
 }
 
-/// What a host can observe about a path. Sizes and modification times are no signs, because `cp` can give a file any.
+/// What a host can observe about a path. Sizes and modification times are no signs, because `cp` can set both to any value.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Sign {
     HasEntry,
@@ -64,13 +64,14 @@ pub(crate) fn is<E>(fact: Fact, sees: impl Fn(Sign) -> Result<bool, E>) -> Resul
         _ if !sees(Exists)? => false,
         Directory => sees(IsDirectory)?,
         OfDatabase => sees(BelongsToDatabase)?,
-        // This host may have written a stored WAL before its database arrived, and became one with it.
+        // A journal or WAL that is unchanged since this host placed it is not needed. The host may have placed it before its
+        // database arrived, and the database has absorbed it since.
         Needed => sees(LeadsToNode)? || (sees(BelongsToDatabase)? && !sees(IsStoredCompanion)?),
         Unflushed if !sees(HasEntry)? => sees(WasMounted)?,
         _ if !sees(HasEntry)? => false,
         EqualsIndexed => sees(HasIndexedContent)?,
         Grown => sees(BeginsWithIndexedContent)?,
-        // A file that is about to be imported may have been synced to this disk only.
+        // A SQLite file is excluded: it is about to be imported, and may have been synced to this disk only.
         LeftByMount => sees(HasMountsCtime)? && !sees(HasSqliteHeader)?,
         Unflushed => sees(WasBusy)? || (sees(AttributesWereBusy)? && sees(HasIndexedContent).unwrap_or(true)),
     })

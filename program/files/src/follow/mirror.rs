@@ -44,7 +44,8 @@ pub(crate) fn follow(replica: &mut Replica) {
             });
             replica.end_snapshot();
             failures = if followed.is_ok() { 0 } else { failures + 1 };
-            // One failure is normal if the active host has replaced a file meanwhile, and so are some during an election.
+            // One failure is normal if the active host has replaced a file meanwhile, and so are several failures during an
+            // election.
             let is_lasting = failures >= 2 && first_attempt.elapsed() >= PATIENCE && gate.problem().is_none();
             let is_due = |error: &Failure| is_lasting || (failures % 20 == 2 && !error.is_transient());
             match followed {

@@ -25,7 +25,7 @@ const SETTINGS: u8 = b'S';
 const POSITION: u8 = b'P';
 const ENTRY: u8 = b'E';
 const REMOVAL: u8 = b'R';
-/// These marks are removals of impossible paths.
+/// The marks around a flush are written as removals of these paths, which no file can have.
 const FLUSH_BEGUN: &[u8] = b"/flush begun";
 const FLUSH_ENDED: &[u8] = b"/flush ended";
 

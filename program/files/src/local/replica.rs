@@ -323,9 +323,9 @@ impl Replica {
     }
 }
 
-/// Returns whether the first bytes of a file or link are `content`. It must not be shorter.
+/// Returns whether the first bytes of a file or link are `content`. The file must be at least as long as `content`.
 pub(crate) fn begins_with(place: &Place, found: &Metadata, content: &Content) -> io::Result<bool> {
-    // This way skips holes.
+    // Comparing by blocks skips the holes of a sparse file.
     if let Some(sum) = as_sum(&content.hash)
         && found.is_file()
         && let Ok(file) = place.open(false)

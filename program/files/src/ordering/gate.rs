@@ -183,7 +183,7 @@ impl Gate {
                     self.note_leader();
                 } else if silence() >= PATIENCE {
                     log::warn!("{NO_LEADER}");
-                    // The next answer clears it.
+                    // The next answer clears this problem.
                     lock(&self.state).problem.get_or_insert_with(|| NO_LEADER.to_owned());
                     return wait(Duration::ZERO);
                 }

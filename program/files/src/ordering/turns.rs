@@ -52,7 +52,7 @@ impl Turns {
         self.backlog = self.backlog.saturating_add(bytes);
     }
 
-    /// Counts a suspended change again that got no turn. It may only end.
+    /// Counts a suspended change as running again although it got no turn, so that its caller can end it. It must change nothing.
     pub(crate) fn resume_to_end(&mut self) {
         self.running += 1;
     }

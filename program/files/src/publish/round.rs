@@ -281,7 +281,8 @@ impl<'a> Round<'a> {
                 mark(&mut self.replica.watcher.changed, path.to_owned(), Look::Content);
                 return Ok(before);
             }
-            // A content belongs to one file. The path's former one may live on under another name.
+            // A stored content belongs to one file. So the path's former content is reused only for the same inode, because the
+            // former file may live on under another name.
             let is_free = |it: &Known| it.inode == found.ino();
             let stored = self
                 .twin(&found)

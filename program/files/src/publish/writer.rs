@@ -75,8 +75,8 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// Shuts earlier writers out, migrates format 1, and returns the state that they have left. Without a fence it serves the
-    /// first start, and fails once that is over.
+    /// Shuts earlier writers out, migrates format 1, and returns the state that they have left. An empty `fence` is for the first
+    /// start, and fails once the first start is over.
     pub(crate) fn claim(node: &Node, gate: &Arc<Gate>, fence: &str) -> Result<(Self, State)> {
         let (mut session, procedures) = (open_session(node)?, Procedures::new(open_session(node)?));
         let mut migrates = false;

@@ -115,7 +115,7 @@ pub(crate) fn pages(session: &Session) -> Result<Pages> {
     })
 }
 
-/// Rewrites a new database so that it can shrink. That changes no row, and so needs no fence.
+/// Rewrites a new database so that it can shrink. The rewrite changes no row, and so needs no fence.
 pub(crate) fn make_shrinkable(session: &Session) -> Result<()> {
     if pages(session)?.can_shrink {
         return Ok(());

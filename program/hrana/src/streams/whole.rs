@@ -12,9 +12,9 @@ use crate::answer::{Answer, Outcome};
 use crate::fault::{Fault, Result};
 use crate::limits::MESSAGE_BYTES;
 
-/// The SQL of all steps. Each has its own copy of a stored text.
+/// The limit on the SQL of all steps together. A stored text counts once for each step that uses it.
 const SQL_BYTES: usize = 256 << 10;
-/// Larger results must be in the answer before the commit, because they may not fit.
+/// The limit on the results. Larger ones may not fit into the answer, which has to be known before the commit.
 const RESULT_BYTES: u64 = 64 << 10;
 const SQLITE_BUSY: i32 = 5;
 const SQLITE_INTERRUPT: i32 = 9;
@@ -27,7 +27,7 @@ pub(super) fn run(
     outcomes: &mut Vec<Outcome>,
     answer: &mut Answer,
 ) -> Result<()> {
-    // `resume` can restore only such a state exactly.
+    // The session must be in a state that `resume` can restore exactly after a failure.
     let state = session.state().ok();
     let Some(before) = state.filter(|it| !(it.in_transaction || it.has_temporary_state || it.has_counters)) else {
         return Ok(());
@@ -49,7 +49,7 @@ pub(super) fn run(
         }
         Err(error) if is_caused_by_step(&error) => Ok(session.resume(&before.saved)?),
         Err(error) => {
-            // Clients take a skipped step for proof of a rollback.
+            // After an unknown outcome every step gets the error, because clients take a skipped step for proof of a rollback.
             let (may_have_run, fault) = (error.kind() == ErrorKind::Unknown, Fault::from(error));
             for (index, step) in steps.iter().enumerate() {
                 let fault = (may_have_run || step.is_due(outcomes, true)).then(|| answer.limit_message(&fault));
@@ -61,7 +61,7 @@ pub(super) fn run(
     }
 }
 
-/// Returns the statements between BEGIN and COMMIT, if all are due as long as none fails.
+/// Returns the statements between BEGIN and COMMIT, if the steps' conditions let them all run as long as none fails.
 fn prepare<'a>(session: &'a Connection, texts: &Texts, steps: &[Step]) -> Option<Vec<Statement<'a>>> {
     let (mut assumed, mut statements) = (Vec::<Outcome>::new(), Vec::new());
     let (mut room, mut writes) = (SQL_BYTES, false);
@@ -79,7 +79,7 @@ fn prepare<'a>(session: &'a Connection, texts: &Texts, steps: &[Step]) -> Option
             statements.push(statement);
             writes = writes || !dialect::only_reads(sql);
         } else {
-            // The member's own copy may answer a batch that only reads.
+            // A batch that only reads runs step by step, so that the member's own copy may answer it.
             return (writes && is_bare && dialect::is_commit(sql)).then_some(statements);
         }
     }

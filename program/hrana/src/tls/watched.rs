@@ -48,7 +48,7 @@ impl<T, const N: usize> Watched<T, N> {
         Arc::clone(&lock(&self.value))
     }
 
-    /// Reads the files, and says why they are unusable if they have changed.
+    /// Reads the files. If they have changed and are unusable, returns the reason.
     pub(super) fn problem(&self) -> Option<String> {
         let seen = self.sources.each_ref().map(|it| read(it));
         (seen != lock(&self.progress).used).then(|| (self.parse)(&seen).err())?

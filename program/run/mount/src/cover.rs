@@ -1,8 +1,8 @@
-//! Keeps processes from the files beneath a mount that has gone without a stop, until the next `run`.
+//! Keeps processes away from the files beneath a mount that has ended without an orderly stop, until the next `run`.
 //!
-//! Root lays a *cover* beneath the mount: a FUSE mount without a server, in which every call fails. An empty file system would let
-//! `rsync --delete` erase a mirror. An ordinary user cannot lay one, and *locks* the folder with mode 000 instead. That has to wait
-//! for the end of `run`, because it would lock `run` out too.
+//! Root lays a *cover* beneath the mount: a FUSE mount without a server, in which every call fails. An empty file system would
+//! let `rsync --delete` erase a mirror. An ordinary user cannot mount a cover, and *locks* the folder with mode 000 instead. The
+//! lock has to wait for the end of `run`, because it would lock `run` out too.
 
 use std::fs::{self, File, Metadata, Permissions};
 use std::io;

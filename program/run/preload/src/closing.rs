@@ -153,7 +153,8 @@ fn duplicate(file: c_int, replaced: c_int, call: impl Fn() -> c_int + Copy) -> c
 }
 
 replace! {
-    // These never return, and must not flush. Any code but 0 reports a failure already, as that of a child of `vfork` does.
+    // These functions never return, and must not flush. Only the code 0 is checked for lost output: any other code reports a
+    // failure already, such as that of a child of `vfork`.
     fn _exit | _Exit(code: c_int) -> c_int = |original| {
         let is_lost = code == 0 && link::loaded().is_some() && !close_copies(|| ());
         original(if is_lost { OUTPUT_LOST } else { code })

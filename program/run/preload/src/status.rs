@@ -1,6 +1,10 @@
-//! Replaces `stat` and its relatives. A placeholder shows its database's size and time, and a snapshot its placeholder's inode.
+//! Replaces `stat` and its relatives, so that a replicated database looks like an ordinary file.
 //!
-//! These functions call the kernel, because each version of the C library exports only some of them.
+//! Two kinds of files get a corrected result. A *placeholder* stands at a database's path in the folder, and shows the database's
+//! size and time. A *snapshot* is the temporary file that a program gets when it opens a database as a file (see `reading`), and
+//! shows its placeholder's inode, mode and owner.
+//!
+//! These functions make the system calls themselves, because each version of the C library exports only some of them.
 
 use std::ffi::{c_char, c_int, c_long, c_uint};
 use std::time::Duration;
@@ -18,7 +22,9 @@ use crate::symbols::{export, guarded};
 trait Status {
     /// Returns the mode, the size and the number of links.
     fn summary(&self) -> (libc::mode_t, u64, u64);
+    /// Sets the size, the number of blocks, the mtime and the ctime.
     fn set_content(&mut self, size: u64, time: Duration);
+    /// Makes a snapshot look like its placeholder: the same device, inode, mode and owner, and one link.
     fn set_identity(&mut self, snapshot: &Snapshot);
 }
 
@@ -57,10 +63,11 @@ impl Status for libc::statx {
     }
 }
 
-/// Makes the system call, and corrects its result.
+/// Makes the system call `call`, which fills `found`, and corrects the result for a placeholder or a snapshot.
 ///
 /// # Safety
-/// `call` passes the other arguments to the kernel, which has checked the pointers if it succeeds or misses the file.
+/// `call` must pass `found` and a non-null `path` to the kernel. The kernel has then checked the pointers if the call succeeds or
+/// finds no file.
 unsafe fn show(
     at: c_int,
     path: *const c_char,
@@ -77,6 +84,7 @@ unsafe fn show(
         let mut purpose = Purpose::Size;
         if result == 0 {
             let (mode, size, links) = (*found).summary();
+            // Without a path, the call is about the descriptor `at`.
             if path.is_null() || *path == 0 {
                 if may_be_snapshot(mode, links)
                     && let Some(snapshot) = keeping_errno(|| snapshot(at))
@@ -84,6 +92,7 @@ unsafe fn show(
                     (*found).set_identity(&snapshot);
                     (*found).set_content(size, Duration::from_nanos(snapshot.time));
                 } else if may_be_snapshot(mode, links) && matches!(superseded::fill(at), Ok(true)) {
+                    // The descriptor's empty file has just been filled with its database, so its size has changed.
                     return call() as c_int;
                 }
                 return result;
@@ -94,10 +103,12 @@ unsafe fn show(
                 _ => {}
             }
         }
+        // The path is missing, a directory, or possibly a database. Only paths in the folder concern `run`.
         let Some((settings, path)) = keeping_errno(|| in_folder(at, path, flags & AT_SYMLINK_NOFOLLOW == 0)) else {
             return result;
         };
         let reply = guarded(None, || settings.inquire(&Message::Look(path, purpose)));
+        // `run` may have brought the path up to date with other hosts' changes, so the call is repeated.
         set_errno(before);
         let result = call() as c_int;
         if let (0, Some(Message::Size { bytes, time })) = (result, reply) {

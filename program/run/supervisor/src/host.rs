@@ -70,7 +70,7 @@ pub(super) fn run(mut options: Run) -> std::result::Result<i32, Exit> {
     }
     let directory = utf8(&rule.directory)?.to_owned();
     let mut server = Server::new(&directory, &options.node)?;
-    // A program that had a file expects no memory limit.
+    // A program that was written for a SQLite file expects no memory limit.
     if options.node.storage.is_none() {
         server.node.set_option("storage", "auto").map_err(Failure::from)?;
     }
@@ -303,7 +303,7 @@ fn create_folders(options: &Run) -> Result<Rule> {
 }
 
 /// Returns the given paths of the folder and the data directory, each with the place to which it leads. The node gets only the
-/// places, so its own check does not see the links.
+/// places, so the node's own check does not see the links.
 fn links_to_folders(options: &Run, rule: &Rule) -> Vec<(PathBuf, PathBuf)> {
     let root = options.databases.clone().unwrap_or_default();
     let directory = options.dir.clone().unwrap_or_else(|| root.join(DEFAULT_DIRECTORY));
@@ -311,7 +311,7 @@ fn links_to_folders(options: &Run, rule: &Rule) -> Vec<(PathBuf, PathBuf)> {
     [(root, &rule.root), (directory, &rule.directory)]
         .into_iter()
         .filter_map(|(path, place)| Some((std::path::absolute(path).ok()?, place.clone())))
-        // The mount hides what is beneath it.
+        // A path inside the mounted folder is skipped, because the mount hides the links beneath it.
         .filter(|(path, place)| path != place && !(options.mount && path.ancestors().skip(1).any(is_root)))
         .collect()
 }

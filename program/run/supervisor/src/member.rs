@@ -79,7 +79,7 @@ impl Member {
             .any(|it| it.address == self.address && it.role == Role::Voter))
     }
 
-    /// Returns the address of a member that answers and does not know leases, as one of go-dqlite.
+    /// Returns the address of a member that answers and does not know leases, such as a node of go-dqlite.
     pub(super) fn member_without_leases(&self) -> Result<Option<String>> {
         let client = self.client(PATIENCE)?;
         let mut addresses = client.members()?.into_iter().map(|member| member.address);

@@ -32,7 +32,7 @@ pub(super) fn agree(member: &Member, options: &InstanceOptions) -> Result<()> {
         (false, true) => {
             return match member.member_without_leases()? {
                 None => leases.create(Right::Run),
-                // This node keeps running, so the others can be replaced one by one.
+                // `Retry` keeps this node running, so that the other members can be replaced one by one.
                 Some(other) => Err(Failure {
                     cause: Cause::Retry,
                     message: format!(

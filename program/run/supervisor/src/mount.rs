@@ -74,11 +74,11 @@ pub(super) fn go_beneath(options: &mut Run, rule: &mut Rule) -> Result<()> {
             path.display()
         )));
     }
-    // The program inherits these variables, so they cannot lead beneath the mount.
+    // The program inherits these variables, so their paths cannot be redirected beneath the mount.
     let certificates = ["CERT", "KEY", "CA", "CLIENT_CA", "ADMIN_CA", "READER_CA"]
         .into_iter()
         .filter_map(|name| env::var_os(format!("DQLITEPY_TLS_{name}")).map(PathBuf::from))
-        // A variable may have the certificate itself.
+        // A variable may hold the certificate itself instead of a path.
         .filter(|it| it.exists());
     let mut credentials = certificates.chain(backup.key_files());
     if let Some(path) = credentials.find(|it| detour(it, &rule.root).is_some()) {
@@ -111,9 +111,9 @@ pub(super) fn go_beneath(options: &mut Run, rule: &mut Rule) -> Result<()> {
 }
 
 /// Returns None unless the way to `path` touches the folder. Otherwise returns a path to the same file that avoids the folder, or
-/// the file's real path in it. The links beyond the folder stay, because a secret may be rotated by replacing one.
+/// the file's real path inside the folder. The links beyond the folder stay, because a secret may be rotated by replacing a link.
 fn detour(path: &Path, folder: &Path) -> Option<PathBuf> {
-    /// The kernel's limit.
+    /// The kernel's limit on the symbolic links in one path.
     const MOST_LINKS: usize = 40;
     let (mut reached, mut rest, mut found, mut links) = (PathBuf::new(), absolute(path).ok()?, None, 0);
     loop {

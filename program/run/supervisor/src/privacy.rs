@@ -11,7 +11,7 @@ const KEY_DIGITS: usize = 32;
 
 /// Returns the extension's setting that admits the program's processes, or nothing if the node has no key. The node must run.
 pub(super) fn extension_setting(options: &Run, directory: &Path, address: &str) -> Vec<String> {
-    // The key goes to the Unix socket of a loopback address. The file may be left from a time when the node had one.
+    // Only a node on loopback has the Unix socket that takes the key. Otherwise the key file may be left from an earlier address.
     let bind = options.node.bind.as_deref().unwrap_or(address);
     let has_socket = (bind.to_socket_addrs()).is_ok_and(|mut all| all.all(|at| at.ip().is_loopback()));
     let content = fs::read_to_string(directory.join(FILE)).unwrap_or_default();

@@ -27,7 +27,7 @@ impl History {
             ("memory_refusals_total", &mut self.memory_refusal),
             ("snapshot_failures_total", &mut self.snapshot_failure),
         ] {
-            // A counter begins at 0 with the start of the node, which may lie between the readings.
+            // A counter that the last reading lacks counts as 0, because the node may have started between the readings.
             if figures.value(name) > Some(self.figures.value(name).unwrap_or(0.0)) {
                 *time = Some(now);
             }

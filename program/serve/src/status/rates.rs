@@ -12,7 +12,7 @@ use super::figures::{Figures, Histogram};
 use super::history::KEPT;
 use super::vantage::{PATIENCE_MS, Vantage};
 
-/// Each member's metrics by its address. None if it has not given them.
+/// Each member's metrics by its address. None for a member that has not sent them.
 type Reading = BTreeMap<String, Option<Figures>>;
 
 #[derive(Clone, Default)]

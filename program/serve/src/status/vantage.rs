@@ -1,4 +1,4 @@
-//! The place from which the status page looks at its cluster.
+//! How the status page reaches its cluster: as a member, or from outside.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -19,7 +19,7 @@ pub(crate) enum Vantage {
         directory: String,
         address: String,
     },
-    /// `status --http`, which remembers the members so that the page outlives the one that the user has named.
+    /// `status --http`, which remembers the members so that the page outlives the member that the user has named.
     Outside { given: String, members: Mutex<Vec<String>> },
 }
 

@@ -16,7 +16,8 @@ use dqlitepy_base::terminal::warn;
 use dqlitepy_cluster::Finding;
 use dqlitepy_connect::{self as connect, Cluster};
 
-/// A continuous backup gets this long to store the writes before the check. Another process needs 15 s to take it over.
+/// How long a continuous backup gets to store the writes that precede the check. Another process needs 15 s to take a backup
+/// over.
 const CATCH_UP_SECONDS: u32 = 30;
 /// A listing can look incomplete for a moment, while a backup adds or deletes files.
 const SETTLE: Duration = Duration::from_secs(3);

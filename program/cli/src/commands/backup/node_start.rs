@@ -20,7 +20,8 @@ pub(super) fn await_first_start(cluster: &str, timeout_ms: u32) {
                 && dqlitepy::directory_addresses(dqlitepy_folder::data_directory(path)).is_err())
     };
     let (began, limit) = (Moment::now(), Duration::from_millis(timeout_ms.into()));
-    // The id comes after the addresses. Without it, this process would back up any cluster that takes the port later.
+    // The directory gets its cluster id later than its addresses. Without the id, this process would back up any cluster that
+    // takes the port later.
     let dir = || dqlitepy_folder::data_directory(path);
     let has_id = || dqlitepy::directory_cluster(dir()).is_ok_and(|it| connect::list::directory_id(&it).is_some());
     let is_joining = || dir().join("join").exists() && dqlitepy::directory_cluster(dir()).is_ok();

@@ -394,7 +394,8 @@ impl Run<'_> {
         Ok(self.plan.record_descent(store, cluster_id(connection)?))
     }
 
-    /// Lets the store keep the backups of an earlier restore's data, unless this restore only adds a copy.
+    /// Deletes the records of earlier restores from other sources, so that retention keeps those sources' backups. Does nothing
+    /// if this restore only adds a copy under a new name.
     fn forget_other_sources(&self, connection: &Connection, destinations: &[Destination<'_>]) -> Result<()> {
         if let ([copy], Some(_)) = (destinations, &self.options.new_name)
             && !copy.has_content(connection)?

@@ -49,7 +49,7 @@ pub(crate) fn convert(options: &MarkerOptions) -> Result<i32> {
         if state(&path) != before {
             return Err(Failure::new(format!("{} changed during the copy", path.display())));
         }
-        // The data directory keeps the record longer, and may have been new at the first claim.
+        // Claims the database again: the data directory keeps the record longer, and may not have existed at the first claim.
         marker.claim_database(draft.path())?;
         keep_original(&marker, &original)?;
         place(draft, &path).map_err(file_failed(&path))

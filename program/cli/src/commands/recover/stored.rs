@@ -17,7 +17,8 @@ pub(super) enum Stored {
     Unreadable(Failure),
     /// The store has no database of this cluster.
     Empty,
-    /// Holds the time of the newest stored state, and the command that restores it.
+    /// The store has later log entries than the directory. Holds the newest stored state's time, and the command that restores
+    /// it.
     Newer(String, String),
     /// The same for a log that reaches the stored index, although a later leader has replaced its last entries or followed them.
     Overtaken(String, String),

@@ -25,7 +25,7 @@ pub(super) struct Column {
     pub(super) name: String,
     pub(super) empty: Empty,
     pub(super) refers_to_own_table: bool,
-    /// The file has a row of its own table whose key is empty, to which an empty field may refer.
+    /// The column refers to its own table, and the file has a row with an empty key. An empty field may then refer to that row.
     pub(super) has_empty_parent: bool,
     /// The first line and the number of the empty fields that were stored as NULL.
     nulls: Option<(u64, u64)>,
@@ -40,7 +40,7 @@ struct Texts {
     count: u64,
 }
 
-/// Describes the columns of `table` that the layout fills, in its order. `last_empty` is that of the `Survey`.
+/// Describes the columns of `table` that the layout fills, in the layout's order. `last_empty` comes from the `Survey`.
 pub(super) fn describe(session: &Session, table: &str, layout: &Layout, last_empty: &[u64]) -> Result<Vec<Column>> {
     let names = &layout.columns;
     let is_empty_in_file = |key: &String| {

@@ -55,7 +55,7 @@ fn looks_like_utf8(start: &[u8]) -> bool {
     }
 }
 
-/// Whether the text has a byte that its encoding of single bytes does not define. Decoders make a control character of it.
+/// Whether the text has a byte that its single-byte encoding does not define. Decoders turn such a byte into a control character.
 pub(super) fn has_undefined_byte(text: &str, encoding: &'static Encoding) -> bool {
     encoding.is_single_byte() && text.contains(|it| ('\u{80}'..='\u{9f}').contains(&it))
 }

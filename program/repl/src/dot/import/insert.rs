@@ -43,7 +43,7 @@ struct Row {
     line: u64,
     bytes: usize,
     values: Vec<Option<String>>,
-    /// The positions of the empty references. Those that are not NULL yet become so if the table refuses the row.
+    /// The positions of the empty references. They are set to NULL if the table refuses the row.
     optional: Vec<usize>,
 }
 
