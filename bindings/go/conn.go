@@ -12,9 +12,9 @@ import (
 // A connection keeps a request's buffer up to this size for the next one.
 const keptBuffer = 64 << 10
 
-// No call that runs SQL returns driver.ErrBadConn, because the pool would repeat it. The session itself repeats what is safe.
+// No call that runs SQL returns driver.ErrBadConn, which the pool would retry. The session itself repeats what is safe.
 type conn struct {
-	// Is nil until the first turn, so that a waiting caller costs the node nothing.
+	// The session is nil until the first turn, so that a waiting caller costs the node nothing.
 	*session
 	connector *connector
 	buffer    []byte
@@ -67,15 +67,15 @@ func (c *conn) enter(ctx context.Context, line *queue) (err error) {
 	return err
 }
 
-// sendAlone leaves no transaction open. A driver cannot tell a sql.Conn from the pool, which would discard the transaction's
-// writes after they have succeeded.
+// sendAlone sends a request, and rolls back a transaction that the request leaves open. A driver cannot tell a sql.Conn from
+// a pooled connection, and the pool would discard that transaction's writes after they have succeeded.
 func (s *session) sendAlone(ctx context.Context, how action, request []byte) ([]byte, rowsHandle, error) {
 	bytes, rest, err := s.send(ctx, how, request)
 	if !s.inTransaction() {
 		return bytes, rest, err
 	}
 	if rest != 0 {
-		_ = s.closeRows(rest) // the rollback undoes whatever this could report
+		_ = s.closeRows(rest) // the rollback undoes the statement, so its error does not matter
 	}
 	if s.rollBack() != nil {
 		s.isDead = true
@@ -119,7 +119,7 @@ func (c *conn) ResetSession(context.Context) error {
 	if c.session == nil {
 		return nil
 	}
-	// Only a new connection gets the setup again.
+	// A session that has lost its settings is replaced, because only a new connection runs the setup.
 	lacksSetup := c.hasLostSettings && len(c.connector.setup) > 0
 	if c.isDead || lacksSetup || (c.inTransaction() && c.rollBack() != nil) {
 		return driver.ErrBadConn

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// Stands before the name of a value.
+// markName precedes the name of a named value.
 const markName = 0
 
 func appendEntry(request []byte, query string, args []driver.NamedValue) ([]byte, error) {
@@ -48,7 +48,7 @@ func appendEntry(request []byte, query string, args []driver.NamedValue) ([]byte
 			return nil, &Error{Code: ErrInvalid, Message: fmt.Sprintf("SQL cannot store a %T", value)}
 		}
 	}
-	// Otherwise a size has lost its high bits.
+	// Sizes are written as 32 bits, so a longer entry would have a truncated size.
 	if uint64(len(request)-start) > math.MaxUint32 {
 		return nil, &Error{Code: 1000 + Code(ErrTooBig), SQLiteCode: ErrTooBig, Message: "the statement and its values exceed 4 GiB"}
 	}

@@ -17,7 +17,7 @@ type rows struct {
 	handle  rowsHandle
 	hasMore bool
 	answer  answer
-	// Its member rows counts the answer's unread ones.
+	// head.rows counts the unread rows of the answer.
 	head head
 }
 

@@ -15,7 +15,7 @@ import (
 // passed. So work must have no other effects, and must return or wrap the errors of its statements.
 // After ErrUnknown the transaction may be committed.
 func RunTransaction(ctx context.Context, db *sql.DB, work func(*sql.Tx) error) error {
-	// The session must stay ours until it has said whether to repeat.
+	// The connection is held across attempts, because its session says whether a lost transaction may be repeated.
 	held, err := db.Conn(ctx)
 	if err != nil {
 		return err

@@ -75,7 +75,7 @@ export abstract class Executor {
   protected abstract send(how: number, request: Request, signal?: AbortSignal): Promise<Buffer>;
 }
 
-/** One attempt of a transaction. Nothing reaches the session through it after its end, when the session may serve others. */
+/** One attempt of a transaction. After its end it sends nothing more, because the session may serve other callers. */
 class Attempt {
   /** The errors by which the library has said that this attempt is lost. */
   readonly losses = new Set<unknown>();
@@ -84,7 +84,10 @@ class Attempt {
   isClean = false;
   #end?: Promise<void>;
   #forget?: () => void;
-  /** Programs migrate at each start, mostly with nothing to do, and the check reads all child tables under the write lock. */
+  /**
+   * Whether the commit checks the foreign keys. The check reads all child tables under the write lock, and programs migrate at
+   * each start, mostly with nothing to do.
+   */
   #needsCheck = false;
   /** The first error of a statement that was still running at the call of `commit`. */
   #unawaited?: DatabaseError;
@@ -243,7 +246,7 @@ export class Transaction extends Inside {
 export class Client extends Executor {
   #isClosed = false;
 
-  /** @internal Single calls have their own pool, so that a transaction can wait for one while all others wait for it. */
+  /** @internal Single calls have their own pool, so that the write lock's holder can make one while other transactions wait. */
   constructor(
     intMode: IntMode,
     private readonly calls: Pool,
@@ -328,7 +331,7 @@ export class Client extends Executor {
     return this.close();
   }
 
-  /** @internal Serves the write lock's holder, for which the calls that have the turns may be waiting. */
+  /** @internal Reads on an extra session for the write lock's holder, because the pool's sessions may all be waiting for it. */
   readBesideCalls<T>(read: (query: Query) => Promise<T>, signal?: AbortSignal): Promise<T> {
     return this.calls.withExtra((session) => read(queryBy((request) => session.request(RUN, request, signal))), signal);
   }

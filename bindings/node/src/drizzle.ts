@@ -21,7 +21,7 @@ interface Context<S extends Schema> {
   logger: orm.Logger;
 }
 
-// Each of Drizzle's own drivers uses these, but its types leave them out.
+// Drizzle's own drivers use these internals, but Drizzle's types leave them out.
 const { mapResultRow } = orm as unknown as { mapResultRow(fields: unknown, row: unknown, joins: unknown): unknown };
 type Preparable = { _prepare(): Query | RawQuery };
 type RawQuery = { getQuery(): orm.Query & { method: string }; mapResult(result: Result, isFromBatch: true): unknown };

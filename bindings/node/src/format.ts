@@ -195,7 +195,7 @@ export class Answer {
     for (let at = start; at < this.#at; at++) slot = (31 * slot + (bytes[at] as number)) % names.length;
     const known = names[slot] as string;
     let isSame = known.length === this.#at - start;
-    // Only in ASCII is a byte a character.
+    // readInt8 makes bytes beyond ASCII negative, so only an ASCII name can match the cached one.
     for (let at = 0; isSame && at < known.length; at++) isSame = known.charCodeAt(at) === bytes.readInt8(start + at);
     if (!isSame) names[slot] = bytes.toString("utf8", start, this.#at);
     return names[slot] as string;

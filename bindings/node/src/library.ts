@@ -117,7 +117,7 @@ function collect(): void {
   if (pending.size === 0) poller.unref();
 }
 
-/** Serves worker threads, because koffi aborts the whole process if a descriptor wakes one that is being terminated. */
+/** Polls the queue in a worker thread. koffi aborts the process if a descriptor wakes a worker during its termination. */
 function timer(): { ref(): void; unref(): void } {
   let interval: NodeJS.Timeout | undefined;
   return {
@@ -133,7 +133,7 @@ poller.unref();
 
 const reactions = new WeakMap<AbortSignal, Set<() => void>>();
 
-/** Returns a function that undoes the call. All reactions share a listener, because Node.js warns of more than ten. */
+/** Registers `react`, and returns a function that removes it. All share a listener, as Node.js warns of over ten. */
 export function onAbort(signal: AbortSignal | undefined, react: () => void): (() => void) | undefined {
   if (!signal) return undefined;
   const all = reactions.get(signal) ?? new Set();
@@ -158,7 +158,7 @@ function submit(send: (token: number) => number, signal?: AbortSignal): Promise<
 /** Is called after an `await`, so that an error's stack shows the user's call. */
 function succeeded(done: Completion, signal?: AbortSignal): Completion {
   if (done.code === 0) return done;
-  // Any other code says more than the signal does. Above all, an unknown outcome must not look like a call without effect.
+  // Only these codes give way to the signal's reason. An unknown outcome must not look like a call without effect.
   if (done.code === INTERRUPTED || done.code === TRANSACTION_LOST) signal?.throwIfAborted();
   throw failure(done.code, done.content as string, done.sqliteCode, done.tail > 0 ? done.tail - 1 : undefined);
 }

@@ -86,7 +86,10 @@ async function openSession(uri: string, settings: [string, string][], signal?: A
   }
 }
 
-/** The library hands over at an exit. Node.js ends without one after a signal that has no listener. */
+/**
+ * Hands the leadership over when the process ends. The library does so at exit, but Node.js runs no exit handlers after a
+ * signal that has no listener.
+ */
 function watchExit(): void {
   if (watchesExit) return;
   watchesExit = true;
@@ -94,7 +97,7 @@ function watchExit(): void {
   const closeSessions = () => [...clients.values()].flat().forEach((pool) => void pool.closeNow());
   process.on("exit", closeSessions);
   for (const signal of isMainThread ? (["SIGINT", "SIGTERM"] as const) : []) {
-    // This listener runs first and is gone by then, because other packages also count the listeners.
+    // This listener runs first and only once, so it is already removed when other packages count the signal's listeners.
     process.prependOnceListener(signal, () => {
       if (process.listenerCount(signal) > 0) return;
       closeSessions();

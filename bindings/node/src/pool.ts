@@ -12,7 +12,7 @@ export class Pool {
   readonly #idle: Session[] = [];
   /** The callers that wait for a turn, oldest first. */
   readonly #waiting = new Set<Waiter>();
-  /** Is at the oldest waiter. A new iterator would pass all deleted entries, so a long line would take quadratic time. */
+  /** Points at the oldest waiter. A new iterator would skip all deleted entries again, which takes quadratic time. */
   #line = this.#waiting.values();
   /** The sessions that are being opened or closed. */
   readonly #changes = new Set<Promise<unknown>>();

@@ -56,7 +56,7 @@ def test_the_tests_in_typescript(app, tmp_path, name):
 
 
 def test_the_samples_of_the_guide(app, address, tmp_path):
-    """Each continues the first, and the process must end by itself."""
+    """The samples run as one program, because each continues the first. The process must end by itself."""
     (tmp_path / "drizzle/meta").mkdir(parents=True)
     (tmp_path / "drizzle/meta/_journal.json").write_text('{"entries": []}')
     (app / "sample.js").write_text("".join(SAMPLES).replace("127.0.0.1:9001", address))

@@ -59,7 +59,7 @@ class Layout:
     def __init__(self, heading: bytes, detect_types: int) -> None:
         self.heading, self.converters = heading, converters.copy()
         self.conversions: dict[int, Conversion] = {}  # by the index of their column
-        self.places: dict[str, int] = {}  # shared by all its rows, the first of which fills it when it needs a name
+        self.places: dict[str, int] = {}  # shared by all rows; the first lookup by name fills it
         texts = heading.decode("utf-8", "surrogateescape").split("\0")
         names = texts[:-1:2]
         for at, declared in enumerate(texts[1::2] if detect_types else ()):

@@ -46,14 +46,14 @@ class Row(Sequence[Any]):
         return self._values[at]
 
     def _index(self) -> dict[str, int]:
-        """Returns the place of each name, and of an ASCII one also in lower case. The first column wins."""
+        """Returns each column's index by its name, and by the lower case of an ASCII name. The first of equal names wins."""
         if (shared := getattr(self, "_places", None)) is None:
             shared = self._places = {}
         if not shared:
             places: dict[str, int] = {}
             for at, name in enumerate(self.keys()):
                 places[name] = places.setdefault(name.lower() if name.isascii() else name, at)
-            shared.update(places)  # in one step, because other threads read it
+            shared.update(places)  # in one step, because other threads read the dictionary
         return shared
 
     def __len__(self) -> int:

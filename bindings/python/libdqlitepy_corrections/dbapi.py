@@ -30,12 +30,12 @@ class Connection:
         self._has_failed = False
         """Whether an error has ended the transaction, so that commit() must not report a success."""
         self._is_failure_known = False
-        """Whether commit() has reported that. The next statement then starts afresh."""
+        """Whether commit() has reported that failure. The next statement then starts afresh."""
         self._is_implicit = False
         """Whether the dialect has begun the session's transaction. Uncorrected dqlitepy would have none."""
         try:
             state = node._corrections
-            # The Node's own calls follow the latest connection, except out of a transaction.
+            # The Node's own calls use the latest connection's database, unless the Node has a transaction in another one.
             if state.database == database or state.database not in state.transactions:
                 node.open_db(database)
         except Exception as error:
@@ -139,7 +139,7 @@ class Connection:
                 if was_inside and not target.is_inside():
                     self._has_failed, self._is_failure_known, self._session.has_changes = True, False, False
                 if is_own and sql.changes and len(sql.verbs) > 1 and target.is_inside():
-                    self._session.has_changes = True  # of the script's earlier statements
+                    self._session.has_changes = True  # the script's earlier statements may have changed rows
                 if is_own:
                     self._publish_after_failure(sql)
                 raise
@@ -181,7 +181,7 @@ class Connection:
 
     def _publish_after_failure(self, sql: Sql) -> None:
         if foreign_keys(sql):
-            with contextlib.suppress(Exception):  # a script may have got that far
+            with contextlib.suppress(Exception):  # a failed script may already have set foreign_keys
                 self._session.shared.publish_foreign_keys(self._session.foreign_keys())
 
     def _publish(self, sql: Sql) -> None:
@@ -189,7 +189,7 @@ class Connection:
             self.node._corrections.note_insert(self.database, self._session)
         self._session.shared.publish(sql, OF_CONNECTIONS)
         if values := foreign_keys(sql):
-            # SQLite has ignored the value in an implicit transaction. It takes effect after that.
+            # SQLite ignores foreign_keys inside an implicit transaction, so the value is published to take effect afterwards.
             self._session.shared.publish_foreign_keys(values[-1] if self._is_implicit else self._session.foreign_keys())
 
 
@@ -213,12 +213,12 @@ class Cursor:
             raise self._dbapi.ProgrammingError("the parameters must be a sequence, not a mapping")
         try:
             sql = parse(operation)
-            # dqlitepy still writes each literal, so that values are stored as before.
-            # Of a memoryview it would store only the address.
+            # dqlitepy still writes each literal, so that values are stored as before. A memoryview becomes bytes first, because
+            # dqlitepy would store only its address.
             values = [bytes(value) if isinstance(value, memoryview) else value for value in parameters or ()]
             text = sql.paste([self._bind_parameters("?", [value]) for value in values])
             if values and sql.pragmas:
-                sql = parse(text)  # their values are shared
+                sql = parse(text)  # parsed again with the literals, because the PRAGMAs' values are shared
             names, rows, rowid, self._rowcount = self.connection._run(sql, text)
         except Exception as error:
             raise self._dbapi.ProgrammingError(f"Failed to execute SQL: {error}") from error

@@ -40,12 +40,12 @@ class Dialect:
 
     def do_commit(self, dbapi_connection: Any) -> None:
         connection = _unwrapped(dbapi_connection)
-        # Only the program ends its node.begin().
+        # A transaction from node.begin() is not committed here. Only the program ends it.
         if connection._session.is_inside() or connection._has_failed:
             try:
                 connection.commit()
             finally:
-                connection._has_failed = False  # SQLAlchemy insists on its own rollback, and sends none
+                connection._has_failed = False  # SQLAlchemy demands a rollback() after a failed commit, but does not pass it on
 
     def do_rollback(self, dbapi_connection: Any) -> None:
         connection = _unwrapped(dbapi_connection)
@@ -94,7 +94,7 @@ class Dialect:
 
     def _begin(self, cursor: Any, statement: str, context: Any) -> None:
         connection = cursor.connection
-        with contextlib.suppress(ValueError):  # the cursor reports it
+        with contextlib.suppress(ValueError):  # the cursor reports a text that cannot be parsed
             sql = parse(statement)
             if not (sql.changes and not sql.controls_transaction) and sql.verbs != ["SAVEPOINT"]:
                 return

@@ -20,7 +20,8 @@ from libdqlitepy_corrections.sql import Sql, parse
 Rows = list[tuple[Any, ...]]
 
 _SQL_ERRORS = 1000  # DQLITEPY_SQL
-# These spare most texts the parser. The blanks exclude line ends, or a run of those would take quadratic time.
+# These patterns let most texts skip the parser. The blanks exclude line ends, because many line ends in a row would otherwise
+# take quadratic time.
 _START = r"(?:\A|[;/)\n\ufeff])[^\S\n]*"
 _MAY_MATTER = re.compile(rf"{_START}(?:BEGIN|COMMIT|END|ROLLBACK|SAVEPOINT|RELEASE|PRAGMA)\b|LAST_INSERT_ROWID", re.IGNORECASE)
 _MAY_INSERT = re.compile(rf"{_START}(?:INSERT|REPLACE)\s+(?:INTO|OR)\b", re.IGNORECASE)
@@ -74,7 +75,7 @@ class State:
         vars(self._inserters)[str(database)] = weakref.ref(session)
 
     def check_rowid(self, sql: Sql, database: str | None, session: object) -> None:
-        """Refuses to return an older row's id, where uncorrected dqlitepy has returned that of this thread's last row."""
+        """Raises if last_insert_rowid() would miss this thread's last INSERT, whose id uncorrected dqlitepy has returned."""
         if sql.needs_rowid and (inserter := vars(self._inserters).get(str(database))) and inserter() is not session:
             raise RuntimeError(
                 "last_insert_rowid() cannot see an INSERT of another connection or the node: use cursor.lastrowid"
@@ -239,7 +240,7 @@ def _follow(call: Any, node: Any, sql: str) -> Any:
             result = _note_transaction_after(call, node, sql, parsed)
         except Exception:
             with contextlib.suppress(Exception):
-                publish_foreign_keys()  # a script may have got that far
+                publish_foreign_keys()  # a failed script may already have set foreign_keys
             raise
         if _MAY_INSERT.search(sql):
             state.note_insert(state.database, state)
@@ -267,7 +268,7 @@ def _note_transaction_after(call: Any, node: Any, sql: str, parsed: Sql) -> Any:
             if getattr(error, "code", 0) >= _SQL_ERRORS:  # after other errors, the COMMIT may have succeeded
                 error.add_note("The transaction is rolled back.")
         if verbs and not had_transaction and "no transaction is active" in str(error):
-            # A note would be missing from str(error).
+            # The advice goes into the message, because str(error) leaves notes out.
             error.args = (f"{error}. End a connection's transaction with that connection's commit() or rollback()",)
         raise
     if verbs in (["BEGIN"], ["COMMIT"], ["END"], ["ROLLBACK"]):
@@ -296,7 +297,7 @@ def _note(state: State, *, is_inside: bool) -> None:
 
 
 def _ask(node: Any) -> None:
-    """Finds out whether a script or a failure has left a transaction, in which BEGIN fails. Other errors prove nothing."""
+    """Finds out whether a script or a failure has left a transaction open, by trying BEGIN. Other errors prove nothing."""
     code = _try(node, b"BEGIN; ROLLBACK")
     if code in (0, _SQL_ERRORS + 1):
         _note(node._corrections, is_inside=code != 0)

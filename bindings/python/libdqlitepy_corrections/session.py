@@ -62,7 +62,7 @@ class Session:
         return int(self.query("PRAGMA foreign_keys")[1][0][0])
 
     def save_settings(self) -> None:
-        """Has to follow each statement that may have changed them, because a stopped node's session cannot tell."""
+        """Saves the session's PRAGMAs. Call it after each statement that may change them: a stopped node cannot be asked."""
         flags, saved = self._ffi.new("int *"), self._ffi.new("char **")
         if self._handle and self._lib.dqlitepy_session_state(self._handle, flags, saved) == 0:
             self._settings = None if flags[0] & _STATE_TEMPORARY else self._ffi.string(saved[0])
@@ -73,7 +73,7 @@ class Session:
         return bool(self._handle) and (self._starts != self._state.starts or not self._node.is_running)
 
     def is_beyond_repair(self) -> bool:
-        """Returns true if the session has ended with something that its successor would lack."""
+        """Returns true if the session has ended with temporary state, which a new session would lack."""
         return self._settings is None and (self.has_ended() or not self._handle)
 
     def close(self) -> None:

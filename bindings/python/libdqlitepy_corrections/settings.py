@@ -7,7 +7,7 @@ from collections.abc import Callable
 from libdqlitepy_corrections.sql import Sql
 
 FOREIGN_KEYS = "FOREIGN_KEYS"
-# These decide which rows a statement changes.
+# These PRAGMAs decide which rows a statement changes.
 OF_CONNECTIONS = frozenset(
     (
         FOREIGN_KEYS,
@@ -29,14 +29,14 @@ class Settings:
         self._applied: dict[str, tuple[int, str]] = {}
 
     def apply(self, run: Callable[[str], object], starts: int, *, is_inside: bool) -> None:
-        """Runs those that the session lacks. SQLite would ignore foreign_keys inside a transaction."""
+        """Runs the shared PRAGMAs that the session lacks. SQLite would ignore foreign_keys inside a transaction."""
         for name, value in self.values.copy().items():
             if self._applied.get(name) != (starts, value) and not (is_inside and name == FOREIGN_KEYS):
                 run(f"PRAGMA {name} = {value}")
                 self._applied[name] = starts, value
 
     def publish(self, sql: Sql, names: frozenset[str]) -> None:
-        """Shares the values that `sql` has set, except foreign_keys, which it may have set in vain."""
+        """Shares the values that `sql` has set, except foreign_keys, which SQLite ignores inside a transaction."""
         for name, value in sql.pragmas:
             if name in names and name != FOREIGN_KEYS:
                 self.values[name] = value

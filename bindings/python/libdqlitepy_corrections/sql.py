@@ -64,7 +64,7 @@ class Sql:
             raise ValueError(f"Parameter count mismatch: expected {len(self._pieces) - 1}, got {len(literals)}")
         parts = [self._pieces[0]]
         for literal, (before, after) in zip(literals, pairwise(self._pieces), strict=True):
-            # Blanks are rare, because the text of an expression is the name of its column.
+            # Blanks are added only where needed, because the text of an expression is the name of its column.
             parts += [_gap(before[-1:] or "?"), _one_value(literal), _gap(after[:1]), after]
         return "".join(parts)
 
@@ -107,7 +107,7 @@ def _statements(words: list[str]) -> Iterator[list[str]]:
 
 
 def _placeholders(words: list[str]) -> list[str]:
-    """Returns those that SQLite would take for NULL. A plan and the arguments of a virtual table need no values."""
+    """Returns the placeholders, which SQLite would take for NULL. EXPLAIN and CREATE VIRTUAL TABLE need no values."""
     if words[0] == "EXPLAIN" or words[:2] == ["CREATE", "VIRTUAL"]:
         return []
     return [word for word in words if word[0] in "?$" or (word[0] in ":@#" and len(word) > 1)]

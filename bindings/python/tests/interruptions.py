@@ -5,7 +5,8 @@ import sys
 from collections import Counter
 from contextlib import contextmanager
 
-# No signal handler runs at these. An exception would damage the interpreter's own stack, or at the last one skip `finally`.
+# No signal handler runs at these bytecodes. An exception there would damage the interpreter's own stack, or at NOT_TAKEN skip
+# `finally`.
 UNINTERRUPTED = ("PUSH_EXC_INFO", "POP_EXCEPT", "NOT_TAKEN")
 
 
@@ -21,7 +22,7 @@ def at_bytecode(number, action):
         if event == "opcode":
             place = (frame.f_code.co_name, frame.f_code.co_firstlineno, frame.f_lasti)
             visits[place] += 1
-            # Loops must not outweigh the rest.
+            # Each bytecode counts at most three times, so that loops do not outweigh the rest.
             if visits[place] <= 3 and dis.opname[frame.f_code.co_code[frame.f_lasti]] not in UNINTERRUPTED:
                 counted.append(place)
                 if len(counted) == number:

@@ -48,7 +48,7 @@ def is_locked(other):
 
 
 def write(block, *values, then=lambda: None):
-    """The value None fails."""
+    """Inserts the values inside `block`. Inserting None fails."""
     with block as it:
         for value in values:
             it.execute(INSERT, [value])

@@ -23,7 +23,7 @@ from libdqlitepy.sqlalchemy import hold_lease
 
 OWN_LEASE, RECIPE = re.findall(r"```py\n(.*?)```", (ROOT / "docs/using/migrations.md").read_text(), re.DOTALL)
 
-# Records its run, and gives the lock away until all hosts have started.
+# The first revision records its run, and releases the write lock until all hosts have started.
 FIRST = """
 import pathlib
 from alembic import op
@@ -124,7 +124,7 @@ def test_three_hosts_migrate_a_table_once_beside_writers(tmp_path, kind, rows):
 
 
 def test_each_new_host_migrates_in_one_process_and_serves_in_another(tmp_path):
-    """So a member leaves and returns while the others wait for their turn."""
+    """A host's member thus leaves and returns while the other hosts wait for their turn to migrate."""
     project(tmp_path, [PLAIN.replace("INSERT INTO runs VALUES ('plain')", "CREATE TABLE runs(name)"), FIRST, PLAIN])
     addresses = [free_address() for _ in range(3)]
     with ExitStack() as stack:
@@ -147,7 +147,7 @@ def config(node, database, connection, tmp_path):
     config = project(tmp_path, [PLAIN, PLAIN], environment=SHARED_ENGINE)
     engine = create_engine(f"libdqlitepy://{node.address}/{database}?busy_timeout=0.02")
     config.attributes |= {"engine": engine, "connect": engine.connect}
-    logging.getLogger("alembic.libdqlitepy").disabled = False  # by the env.py of an earlier test
+    logging.getLogger("alembic.libdqlitepy").disabled = False  # the env.py of an earlier test may have disabled this logger
     yield config
     engine.dispose()
 
@@ -323,4 +323,4 @@ def test_a_revision_in_an_autocommit_block_checks_no_foreign_keys(config, connec
 
     monkeypatch.setattr(libdqlitepy.Connection, "begin", noting)
     command.upgrade(config, "head")
-    assert kinds == [True, True]  # before the version is read, and to record it
+    assert kinds == [True, True]  # one transaction before the version is read, and one to record the version

@@ -44,7 +44,7 @@ class Round:
         if self.dice.random() < 0.7:
             return await self.execute(sql, elsewhere=elsewhere)
         self.steps.append(("read_only", elsewhere))
-        self.is_taken |= not spares.FOR_SNAPSHOTS  # it then needs the connection's own session
+        self.is_taken |= not spares.FOR_SNAPSHOTS  # without spares, a snapshot needs the connection's own session
         return await self.driver.call(
             lambda it: self.driver.transaction(it, lambda tx: self.driver.rows(tx, READS[0]), read_only=True),
             elsewhere=elsewhere,
@@ -69,7 +69,7 @@ class Round:
                 self.is_taken, self.count = True, self.count + 1
                 self.steps.append(form)
                 transaction = self.driver.shared._turns.empty
-                transaction.offered_at = max(transaction.offered_at - 2, 0)  # the leader would wait that long
+                transaction.offered_at = max(transaction.offered_at - 2, 0)  # skips the 2 s that the leader would wait
                 self.outsider(f"BEGIN; {RAISE}; PRAGMA user_version = {self.count}; COMMIT")
             elif self.dice.random() < 0.3:
                 with pytest.raises(db.IntegrityError):
@@ -128,7 +128,7 @@ class Round:
                 pytest.fail(f"{sql} has passed")
 
     async def play(self):
-        fails, reads, updates = (self.dice.random() < 0.5 for _ in range(3))  # whether a helper does that
+        fails, reads, updates = (self.dice.random() < 0.5 for _ in range(3))  # whether a helper takes each of these steps
         with pytest.raises(db.IntegrityError):
             await self.execute("INSERT INTO t VALUES (NULL)", elsewhere=fails)
         if self.dice.random() < 0.2:
@@ -144,7 +144,7 @@ class Round:
             if self.dice.random() < 0.5:
                 await self.execute("ROLLBACK", elsewhere=True)
             else:
-                with suppress(db.TransactionLostError):  # a stranger is told first
+                with suppress(db.TransactionLostError):  # an unrelated caller gets the error first
                     await self.execute("UPDATE t SET a = a", elsewhere=True)
                 await self.driver.call(lambda it: it.rollback(), elsewhere=True)
         try:

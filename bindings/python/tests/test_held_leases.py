@@ -191,7 +191,7 @@ def test_wrong_uses(node, database, url, connection):
 
 
 def test_no_lease_fences_the_connections_of_others(connection):
-    """A program that expects it fails before it writes."""
+    """These names do not exist, so a program that expects such a fence fails before it writes."""
     for owner in (db, db.Connection, aio, aio.Connection, dialect):
         assert not {"lease", "async_lease", "set_lease", "Lease"} & set(dir(owner))
 

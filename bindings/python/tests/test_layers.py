@@ -24,7 +24,7 @@ FILES = {file.relative_to(PACKAGE).with_suffix("").parts: file for file in PACKA
 
 
 def imports_of(file):
-    """With those in functions and for type checkers."""
+    """Yields the package's modules that a file imports, also inside functions and only for type checkers."""
     for node in ast.walk(ast.parse(file.read_text())):
         if isinstance(node, ast.ImportFrom) and node.module.startswith("libdqlitepy"):
             path = tuple(node.module.split(".")[1:])

@@ -257,7 +257,7 @@ def test_every_write_with_the_list_is_in_the_cluster_that_continues(make_hosts, 
         for host in hosts:
             if is_refused(host):
                 stop(host)
-            # A first write at the moment of the refusal revokes it.
+            # Checks again, because a first write at the moment of the refusal revokes the refusal.
             if is_refused(host):
                 host.empty()
                 del former[host]
@@ -326,7 +326,7 @@ def test_a_lone_node_takes_no_write_and_no_member_before_the_first_host_answers(
 
 
 def test_a_moved_node_without_a_cluster_id_waits_too(make_hosts):
-    """go-dqlite's directories have none."""
+    """go-dqlite's directories have no cluster id."""
     first, second = hosts = make_hosts(2)
     prepare(hosts, ["lone", "lone"])
     for path in second.dir.glob("cluster-id*"):

@@ -75,7 +75,7 @@ def test_each_documented_default_equals_leaving_the_key_out(keys, owner):
 
     def observe(uri, with_extension):
         if with_extension:
-            # It refuses a second URI whose settings for the node differ in any way.
+            # The extension refuses a second URI whose settings for the node differ in any way.
             assert owner(f"sqlite3.connect({uri!r}, uri=True).execute('SELECT * FROM t').fetchall()") == [[7]]
         owner(f"session = db.open({uri!r})")
         return [owner(f"session.execute({sql!r}).fetchall()") for sql in ("SELECT * FROM t", "PRAGMA busy_timeout")]

@@ -244,7 +244,7 @@ def test_all_switches_take_the_same_words(process, keys):
 
 def test_variables_of_the_program_cause_a_warning_and_nothing_else(process):
     variables = set(re.findall(r"\[env: (DQLITEPY_\w+)", command("serve", "--help").stdout))
-    # The library reads these too.
+    # The library reads these variables too, so they cause no warning.
     variables -= {"DQLITEPY_STORAGE", "DQLITEPY_PACKED_LOG", "DQLITEPY_SCRUB_SECONDS", "DQLITEPY_TLS_SECRET"}
     variables -= {"DQLITEPY_BOOTSTRAP", "DQLITEPY_REQUIRE_TLS"}
     assert "DQLITEPY_BACKUP" in variables

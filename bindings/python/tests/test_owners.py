@@ -30,7 +30,7 @@ def test_a_stranger_waits_and_ends_nothing(connection, other, pool, end):
 
 
 def test_a_handover_needs_the_option(node, database, connection, other, pool):
-    connection._timeout = 0.05  # of the driver's waits alone
+    connection._timeout = 0.05  # shortens only the driver's own waits
     connection.execute(INSERT, [9])
     with pytest.raises(db.RetryError, match=REMEDY):
         pool.submit(connection.commit).result()
@@ -166,7 +166,7 @@ def test_a_running_job_with_the_variables_of_an_earlier_one_keeps_its_transactio
         connection.commit()
         return reader.result()
 
-    kept = contextvars.Context()  # as a traceback keeps it
+    kept = contextvars.Context()  # an ended job's context, which a traceback can keep alive
     assert kept.run(earlier_job).run(job) == stored(other) == [1]
 
 
@@ -177,7 +177,7 @@ def test_a_waiting_call_can_outlast_the_task_that_made_it(other, run):
     async def work(shared):
         await shared.execute(INSERT, [1])
         waiting = await asyncio.create_task(request(shared))
-        await asyncio.sleep(0)  # lets the call begin, and the loop drop its maker
+        await asyncio.sleep(0)  # lets the call begin, and lets the loop drop the task that made the call
         await shared.commit()
         await waiting
 

@@ -284,7 +284,7 @@ def test_a_node_serves_256_clients_that_have_run_a_read_only_transaction(tmp_pat
 def test_a_client_without_concurrent_calls_needs_one_session(node, database, connection, run):
     def sessions():
         with db.Client([node.address]) as client:
-            return sum(it.database == database for it in client.sessions().sessions) - 1  # without `other`
+            return sum(it.database == database for it in client.sessions().sessions) - 1  # without the session of `other`
 
     async def work(shared):
         async with shared.transaction(read_only=True) as tx:
@@ -307,7 +307,7 @@ def test_a_replaced_spare_leaves_its_connection_alone(connection, other):
 
 
 def write_on_spare(connection, value):
-    """The driver sends only queries there, but the function of an extension can write in one."""
+    """The driver sends only queries to a spare, but the function of an extension can write inside a query."""
     connection._spares.at(0, connection)._run(f"INSERT INTO t VALUES ({value})")
 
 

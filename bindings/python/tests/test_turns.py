@@ -38,7 +38,7 @@ def test_blocks_and_other_calls_wait(connection, other, pool):
 
 
 def test_a_block_that_waits_for_its_threads_is_not_taken_over(connection, other, pool):
-    connection._timeout = 0.05  # of the driver's waits alone
+    connection._timeout = 0.05  # shortens only the driver's own waits
     for context in (Context, copy_context):
         with pytest.raises(db.RetryError, match="check_same_thread"):
             write(connection, 1, then=lambda context=context: pool.submit(context().run, write, connection, 2).result())

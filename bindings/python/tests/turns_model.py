@@ -17,7 +17,7 @@ CREATE TRIGGER keep BEFORE DELETE ON counter BEGIN SELECT RAISE(ROLLBACK, 'kept'
 INSERT = "INSERT INTO part VALUES (?)"
 PARTS = "SELECT * FROM part WHERE request = ?"
 FORMS = ["block", "block", "transaction", "transaction", "run_transaction", "read_only"]
-CAUGHT = ["caught conflict", "caught trigger"]  # except in `with db:`, which would store its rest as in sqlite3
+CAUGHT = ["caught conflict", "caught trigger"]  # not in `with db:`, which would store the other changes as in sqlite3
 FAULTS = ["at once", "constraint", "rollback", *CAUGHT, "exception", "cancelled", *[None] * 7]
 FAILING = {
     "at once": "INSERT INTO part VALUES (NULL)",
@@ -183,7 +183,9 @@ def check(db, told, elections, clients=8, failures_outside=0):
 
 
 class RoughRequest(Request):
-    """Also leaves things behind that must neither refuse nor delay others: `check` finds both, because a wait here times out.
+    """Also leaves things behind that must not make other requests fail or wait.
+
+    `check` finds both faults, because a wait here times out.
 
     `litter` belongs to its client, and keeps abandoned generators.
     """
@@ -208,7 +210,7 @@ class RoughRequest(Request):
     def work(self, it, helpers=None):
         super().work(it, helpers)
         if self.has_stranger:
-            with ThreadPoolExecutor(1) as new_pool:  # its thread may inherit the context
+            with ThreadPoolExecutor(1) as new_pool:  # the pool's thread may inherit the context
                 assert new_pool.submit(self.db.execute, PARTS, [self.number]).result().fetchall() == []
 
     async def run_async(self, db):
@@ -235,7 +237,8 @@ class RoughRequest(Request):
             self.late_half = asyncio.ensure_future(self._write_late())
             raise
         if self.has_stranger:
-            # It may have joined another request's `with db:`, whose transaction its cancellation would end.
+            # The query is shielded: it may have joined another request's `with db:`, whose transaction a cancellation would
+            # end.
             self.stranger = Context().run(asyncio.create_task, self.db.execute_fetchall(PARTS, [self.number]))
             assert await asyncio.shield(self.stranger) == []
 

@@ -16,11 +16,13 @@ use crate::tls::Tls;
 pub enum Bootstrap {
     /// The same as `Unanimous`.
     Auto = ffi::BOOTSTRAP_AUTO,
-    /// If it has no list of members, or is the first of its list and all others have said that they are empty. This is the default.
+    /// The node founds a cluster if it has no list of members, or is the first of its list and all others have said that they are
+    /// empty. This is the default.
     Unanimous = ffi::BOOTSTRAP_UNANIMOUS,
     /// Never: it waits until it is a member of an existing cluster.
     Never = ffi::BOOTSTRAP_NEVER,
-    /// Wherever it stands in its list, and without the hosts that do not answer. Use this on one node, for one start.
+    /// The node founds a cluster wherever it stands in its list, and without the hosts that do not answer. Use this on one node,
+    /// for one start.
     Force = ffi::BOOTSTRAP_FORCE,
 }
 

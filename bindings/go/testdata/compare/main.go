@@ -70,7 +70,7 @@ type runner interface {
 	QueryRow(string, ...any) *sql.Row
 }
 
-// A call describes its outcome.
+// A call runs SQL, and returns a description of the outcome.
 type call func(runner) string
 
 func describe(err error) string {
@@ -100,7 +100,7 @@ func exec(query string, args ...any) call {
 		}
 		id, _ := result.LastInsertId()
 		count, _ := result.RowsAffected()
-		// After other statements go-sqlite3 repeats an earlier one's id.
+		// After a statement that inserts nothing, go-sqlite3 repeats the id of an earlier INSERT.
 		if !strings.HasPrefix(query, "INSERT") || count == 0 {
 			id = 0
 		}

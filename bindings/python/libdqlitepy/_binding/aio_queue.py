@@ -85,7 +85,8 @@ class Queue:
         self._waiting[token] = pending
         self._loop = loop
         if loop not in self._watchers:
-            Context().run(loop.add_reader, self._descriptor, self._take_results, loop)  # the loop would keep the caller's
+            # An empty context, because the loop would keep the caller's context alive.
+            Context().run(loop.add_reader, self._descriptor, self._take_results, loop)
             self._watchers.add(loop)
         try:
             await pending.wakeup

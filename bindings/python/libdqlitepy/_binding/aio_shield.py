@@ -73,6 +73,6 @@ async def interruptible(call: Callable[[], T], stop: Callable[[], object]) -> T:
             stop()
             with suppress(asyncio.CancelledError):
                 await asyncio.wait([future], timeout=_STOP_AGAIN_S)
-        future.exception()  # marks it as seen
+        future.exception()  # marks the exception as retrieved, so that asyncio does not log it
         raise
     return future.result()

@@ -39,7 +39,10 @@ def cause_of(connection: sqlite3.Connection) -> str:
 
 
 def add_cause(error: sqlite3.OperationalError, connection: sqlite3.Connection) -> None:
-    """Call it in the thread of the error, before the next statement. SQLite's own errors have the same texts, and no cause."""
+    """Appends the extension's cause to a vague error. SQLite's own errors have the same texts, and no cause.
+
+    Call it in the thread of the error, before the next statement.
+    """
     with suppress(sqlite3.Error):
         if str(error) in _VAGUE_ERRORS and (cause := ask_extension(connection, "dqlitepy_new_error")):
             error.args = (f"{error}: {cause}",)

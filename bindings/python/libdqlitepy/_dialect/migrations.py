@@ -35,12 +35,12 @@ class Turn:
         self._driver, self._hold, self._is_fenced = driver, hold, False
 
     def fence(self) -> None:
-        if not self._driver._handed_out_by:  # a session has one fence, and the program's own must stay
+        if not self._driver._handed_out_by:  # a session has only one fence, and the program's own fence must stay
             check(lib.dqlitepy_session_set_lease(self._driver._open(), self._hold._handle))
             self._is_fenced = True
 
     def can_end(self) -> bool:
-        """A fence can change only between transactions."""
+        """Whether the session is closed or outside a transaction. A fence can change only between transactions."""
         return not self._driver._session or not self._driver.in_transaction
 
     def end(self) -> None:
@@ -55,7 +55,7 @@ class Turn:
             self.abandon()
 
     def _unfence(self) -> None:
-        # A revision's unread rows occupy the session, and a traceback can keep them for good.
+        # A revision's unread rows occupy the session, and a traceback can keep those rows alive for good.
         if self._driver._is_reading():
             buffering = self._driver._buffer_rows()
             if isinstance(self._hold, AsyncHold):
@@ -105,7 +105,7 @@ def _run_in_turn(context: Any, run: Callable[[], None]) -> None:
             turn.fence()
         # Without the lease, the write lock has to last from the version's query to the first revision's commit.
         keeps_lock = not turn and not connection.autocommit
-        # A migration that has no lease may be running.
+        # Waits for the write lock even with the lease, because a migration without a lease may be running.
         _take_write_lock(connection, context.dialect.is_async, foreign_keys=not keeps_lock)
         if not keeps_lock:
             connection.execute("ROLLBACK")
@@ -120,8 +120,8 @@ def _run_in_turn(context: Any, run: Callable[[], None]) -> None:
 
 
 def _wait_for_turn(context: Any, driver: Any) -> Turn | None:
-    """Returns None if the leader runs go-dqlite, which grants no lease."""
-    # The URL may name a marker, whose path differs among the hosts.
+    """Waits for the database's migration lease. Returns None if the leader runs go-dqlite, which grants no lease."""
+    # The lease is named after the database, because the URL may name a marker, whose path differs among the hosts.
     _, _, database = context.connection.connection.dbapi_connection.execute("PRAGMA database_list").fetchall()[0]
     name = f"Alembic's turn in {database}".encode()[:255].decode(errors="ignore")
     while True:
@@ -144,7 +144,7 @@ def _wait_for_turn(context: Any, driver: Any) -> Turn | None:
 
 
 def _take_write_lock(connection: Any, is_async: bool, *, foreign_keys: bool) -> None:
-    """Waits also beyond the busy timeout."""
+    """Begins an immediate transaction, and keeps waiting for the write lock beyond the busy timeout."""
     while True:
         try:
             connection.begin("IMMEDIATE", foreign_keys=foreign_keys)

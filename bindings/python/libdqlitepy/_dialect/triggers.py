@@ -10,7 +10,7 @@ from typing import Any
 
 from sqlalchemy import exc
 
-Trigger = tuple[str, str]  # its name and its table's
+Trigger = tuple[str, str]  # the trigger's name and its table's name
 
 _ALL = "SELECT name, tbl_name FROM sqlite_schema WHERE type = 'trigger' ORDER BY name"
 _EXISTENCE = """
@@ -19,7 +19,10 @@ _EXISTENCE = """
 
 
 def triggers_of_copied_table(connection: Any, copy: str) -> list[Trigger]:
-    """Takes the batch's INSERT. Fails at once in autocommit mode, where the DROP TABLE that follows could not be undone."""
+    """Returns the triggers of the table that a batch's INSERT, `copy`, reads.
+
+    Fails at once in autocommit mode, where the DROP TABLE that follows could not be undone.
+    """
     triggers = [(name, table) for name, table in connection.execute(_ALL).fetchall() if _ends_with_table(copy, table)]
     if triggers and connection.autocommit and not connection.in_transaction:
         raise _refusal(triggers, "drop them before batch_alter_table, and create them again after it")
@@ -27,7 +30,7 @@ def triggers_of_copied_table(connection: Any, copy: str) -> list[Trigger]:
 
 
 def check_triggers(connection: Any, triggers: list[Trigger]) -> None:
-    """Precedes the commit."""
+    """Raises if one of the triggers no longer exists. Call it before the commit."""
     if lost := [trigger for trigger in triggers if not _existence(connection, trigger)[0]]:
         raise _refusal(lost, "create them again after batch_alter_table, in the same revision, or drop them before it")
 

@@ -98,7 +98,7 @@ class BlockingCursor(BaseCursor):
     def _note_failure(self, statement: Statement, error: BaseException) -> None:
         source = self._source
         self._forget_result()
-        self._release_rows()  # those of a change hold the write lock
+        self._release_rows()  # the open rows of a change hold the write lock
         if watch := source._watch:
             watch.note_failure(statement, error)
         source._check_watch()

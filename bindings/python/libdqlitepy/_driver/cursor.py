@@ -27,30 +27,30 @@ T = TypeVar("T")
 class BaseCursor:
     """The parts of a cursor that do not wait."""
 
-    # Each statement makes a cursor, so only the attributes that each one reads or sets are set at once.
+    # Each statement makes a cursor, so `__init__` sets only the attributes that every statement uses.
     arraysize = 1
-    _level: Level | None = None  # of the `tx` that has made it
+    _level: Level | None = None  # the level of the `tx` that has made the cursor
     _lastrowid: int | None = None
     _has_id_in_sqlite3 = False
-    _places: dict[str, int] | None = None  # for Row
-    _closer: Closer | None = None  # of the rows
+    _places: dict[str, int] | None = None  # the columns' indexes by name, for Row
+    _closer: Closer | None = None  # closes the rows
     _spool: Spool | None = None  # the rows between those that are fetched and those in the library
-    _failure: errors.Error | None = None  # what came instead of further rows
+    _failure: errors.Error | None = None  # the error that came instead of further rows
     _is_taking = False  # stays set if an exception has lost rows on their way from the library
-    _parses_times = False  # as the types of the values say, because a leader of go-dqlite sends no declared types
+    _parses_times = False  # whether times are parsed by the values' types, because go-dqlite sends no declared types
 
     def __init__(self, connection: BaseConnection) -> None:
         self.connection = connection
-        self._source: Any = connection  # that has run its latest statement: the connection, or one of its spares
-        self._rows = Handle()  # the library writes into it, so no exception can come between opening and keeping them
+        self._source: Any = connection  # the connection or spare that has run the latest statement
+        self._rows = Handle()  # the library writes the handle here, so an exception cannot lose rows that are open
         self.row_factory = connection.row_factory
         self.description: Description | None = None
         self.rowcount = -1
         self._fetched: deque[Values] = deque()
         self._conversions: dict[int, Conversion] | None = None  # by the index of their column
         self._is_whole = False  # whether all rows are fetched, so that taking them needs no lock
-        self._is_in_use = False  # by a blocking call, which a nested one must not disturb
-        self._is_new = True  # whether it is open and has no result to forget
+        self._is_in_use = False  # whether a blocking call is using the cursor, which a nested call must not disturb
+        self._is_new = True  # whether the cursor is open and has no result to forget
         self._closed = False
 
     @property
@@ -68,7 +68,7 @@ class BaseCursor:
         self._lastrowid, self._has_id_in_sqlite3 = value, False
 
     def _execute(self, source: Any, sql: str, parameters: Parameters) -> Pending:
-        """The caller has the lock of `source`."""
+        """Runs a statement on `source`, whose lock the caller must have."""
         raise NotImplementedError
 
     def _leave_source(self) -> Pending:
@@ -120,7 +120,7 @@ class BaseCursor:
         """
         if self._spool and not for_other:
             self._use_spool(self._spool.move_page, self._fetched)
-            self._spool = self._spool or None  # frees its file
+            self._spool = self._spool or None  # drops an empty spool, and with it the file
             return errors.ROW
         if self._is_taking or not self.description:
             raise errors.OperationalError(ROWS_LOST)
@@ -136,7 +136,7 @@ class BaseCursor:
         return code if code == errors.DONE else check(code)
 
     def _use_spool(self, call: Callable[[T], None], rows: T) -> None:
-        """Discards the spool if it fails, because it may have filled the disk."""
+        """Calls a method of the spool. After a failure it discards the spool, which may have filled the disk."""
         try:
             call(rows)
             return
@@ -160,7 +160,7 @@ class BaseCursor:
         self._fetched.clear()
 
     def _has_row(self) -> bool:
-        """Returns whether a row is here. Raises the error that came instead of one."""
+        """Returns whether a fetched row is available. Raises the error that came instead of a row."""
         if self._fetched:
             return True
         self._open()  # another thread or task may have discarded the rows while this one waited
@@ -169,7 +169,7 @@ class BaseCursor:
         return False
 
     def _all_values(self) -> list[Values]:
-        """Hands over the rest, all of which has been read."""
+        """Returns and removes the remaining rows, all of which must have been fetched."""
         self._open()
         if self._failure:
             raise self._failure

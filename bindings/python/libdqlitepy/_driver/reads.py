@@ -26,7 +26,7 @@ class _SnapshotEndedError(Exception):
 
 
 def may_use_spare(main: Session, named: Level | None, purpose: Purpose, sql: object = None) -> bool:
-    """Asks without the connection's lock, whose holder may be waiting for the write lock."""
+    """Whether a call may run on a spare. Takes no lock, because the lock's holder may be waiting for the write lock."""
     turns = main._turns
     call = turns.new_call(turns.scopes.current(named), named, purpose, sql, timeout=main._timeout, since=_turns.monotonic())
     return turns.may_use_spare(call, in_transaction=main._in_transaction)
@@ -43,7 +43,7 @@ def execute(main: Session, cursor: BaseCursor, sql: str, parameters: Parameters)
             yield from spare._under_lock(_run(spare, snapshot, cursor, sql, parameters))
             return
         except _SnapshotEndedError:
-            pass  # the rules tell what that means for this call
+            pass  # on the connection's own session, `rules` decides what the ended snapshot means for this call
     yield from main._turn(_run, main, None, cursor, sql, parameters, level=cursor._level)
 
 
@@ -58,7 +58,7 @@ def _run(source: Session, snapshot: Snapshot | None, cursor: BaseCursor, sql: st
 
 @procedure
 def begin_snapshot(main: Session, level: Level, outer: Level | None) -> Steps[bool]:
-    """Returns False if the level needs the connection's own session."""
+    """Begins a read-only level on a spare. Returns False if the level needs the connection's own session."""
     enclosing = level.parent and level.parent.snapshot
     if not (level.read_only or enclosing):
         return False
@@ -90,7 +90,10 @@ def _begin(spare: Session) -> Steps[None]:
 
 @procedure
 def _reserve(main: Session, snapshot: Snapshot, *, is_patient: bool) -> Steps[int | None]:
-    """A generator has to be patient. If it were abandoned on the connection's own session, it would stop all writes."""
+    """Reserves a spare's place for a snapshot. If none is free, returns None, or waits if `is_patient`.
+
+    A generator has to wait: if it were abandoned on the connection's own session, it would stop all writes.
+    """
     deadline = _turns.monotonic() + main._timeout
     while (place := main._spares.reserve(snapshot)) is None and is_patient:
         if _turns.monotonic() >= deadline:
@@ -103,7 +106,7 @@ def _reserve(main: Session, snapshot: Snapshot, *, is_patient: bool) -> Steps[in
 
 @procedure
 def finish_snapshot(main: Session, level: Level, snapshot: Snapshot) -> Steps[None]:
-    """After an exception, the caller has to abandon the level."""
+    """Ends a level of a snapshot, and commits after the last one. After an exception, the caller has to abandon the level."""
     main._open()
     spare = snapshot.spare
     if level.is_lost or not spare or not spare._in_transaction:
@@ -128,7 +131,7 @@ def abandon_snapshot(main: Session, level: Level, snapshot: Snapshot) -> Steps[N
                 yield from spare._surely(partial(spare._turn, _end, main, snapshot, "ROLLBACK", purpose="fetch"))
     finally:
         snapshot.spare = None
-        main._spares.release(snapshot, is_reusable=False)  # unless `_end` has
+        main._spares.release(snapshot, is_reusable=False)  # does nothing if `_end` has released the spare
 
 
 @procedure

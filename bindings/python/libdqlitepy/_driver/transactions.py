@@ -25,7 +25,7 @@ from libdqlitepy._turns.scopes import Block, Call, Level, Scope
 class Transactions(Session):
     @procedure
     def _ask_for_turn(self, call: Call) -> Steps[Verdict]:
-        """Clears away what others have left behind. Returns RUN, WAIT, SKIP or SPARE."""
+        """Undoes abandoned and empty transactions as needed, and returns the call's verdict: RUN, WAIT, SKIP or SPARE."""
         if self._turns.abandoned():
             yield from self._surely(self._undo_abandoned)
         while (verdict := self._turns.ask(call, in_transaction=self._in_transaction)) in (END, PROBE):
@@ -71,7 +71,7 @@ class Transactions(Session):
 
     @procedure
     def _finish_level(self, level: Level) -> Steps[None]:
-        """After an exception, the caller has to abandon the level."""
+        """Commits a level. After an exception, the caller has to abandon the level."""
         if level.snapshot:
             yield from reads.finish_snapshot(self, level, level.snapshot)
         else:
@@ -88,7 +88,8 @@ class Transactions(Session):
                 yield from self._wait(self._run(f"RELEASE {level.savepoint}"))
         except errors.Error:
             levels.abandon(self._turns, level)
-            with suppress(errors.Error):  # before another caller gets the lock, and waits for a leader with it
+            # Undoes the level now, before another caller gets the connection's lock and waits for a leader.
+            with suppress(errors.Error):
                 yield from self._surely(self._undo_abandoned)
             raise
         levels.pop(self._turns, level)
@@ -98,7 +99,7 @@ class Transactions(Session):
         if level.snapshot:
             yield from reads.abandon_snapshot(self, level, level.snapshot)
         elif levels.abandon(self._turns, level):
-            with suppress(errors.Error):  # it would hide an unknown outcome, and the next caller tries again
+            with suppress(errors.Error):  # an error here would hide an unknown outcome, and the next caller repeats the undo
                 yield from self._surely(partial(self._turn, self._undo_abandoned, purpose="fetch"))
 
     @procedure
@@ -110,7 +111,7 @@ class Transactions(Session):
 
     @procedure
     def _undo_savepoint(self, scope: Scope) -> Steps[bool]:
-        """Returns False if the whole transaction has to be rolled back instead."""
+        """Rolls a nested level back. Returns False if the whole transaction has to be rolled back instead."""
         if not isinstance(scope, Level) or not scope.is_nested:
             return False
         try:
@@ -142,7 +143,7 @@ class Transactions(Session):
         try:
             yield from self._finish_level(scope) if isinstance(scope, Level) else self._wait(self.commit())
         except BaseException:
-            with suppress(errors.Error):  # it would hide an unknown outcome
+            with suppress(errors.Error):  # an error here would hide the commit's unknown outcome
                 yield from self._fail_block(scope)
             raise
         if scope and not scope.is_left:
@@ -153,7 +154,7 @@ class Transactions(Session):
         if isinstance(scope, Level):
             return (yield from self._abandon(scope))
         turns, is_abandoned = self._turns, True
-        # The function of run_transaction may catch the error of a nested block, and must not store its rest alone.
+        # The function of run_transaction may catch the error of a nested block, and must not store only its remaining changes.
         outer = turns.scopes.current()
         is_in_attempt = not scope and 0 < outer.attempt_depth <= outer.exits
         if is_in_attempt and outer.is_lost:
@@ -161,7 +162,8 @@ class Transactions(Session):
         loses_outer = is_in_attempt and outer.has_changes
         try:
             if scope:
-                # Under autocommit there is no second half. Nor is the work of a generator's caller that of the generator.
+                # Members stay in the failed scope, so that they cannot store half of its work. That is needless under
+                # autocommit, and wrong for a closing generator, whose caller's work is not the generator's.
                 is_atomic = not self._autocommit or scope is turns.outermost() or scope.is_lost
                 turns.scopes.fail(scope, keeps_members=is_atomic and not callers.is_closing_generator())
             if self._session:
@@ -217,7 +219,7 @@ class Transactions(Session):
 
     @procedure
     def _run_attempt(self, function: Callable[[Any], Pending]) -> Steps[Any]:
-        outer = self._turns.scopes.current()  # which may become the attempt's block, and outlast it
+        outer = self._turns.scopes.current()  # this scope may become the attempt's block, and outlast the attempt
         outer_depth = outer.attempt_depth
         yield from self._enter_block(None)
         try:
@@ -238,7 +240,8 @@ class Transactions(Session):
     @procedure
     def _run_whole(self, statements: Statements, new_cursor: Callable[[], C]) -> Steps[list[C]]:
         whole = Whole(self._open(), statements)
-        cursors = [new_cursor() for _ in whole.statements]  # after the commit, another thread's close() could make this fail
+        # Made before the commit, because another thread's close() could make this fail afterwards.
+        cursors = [new_cursor() for _ in whole.statements]
         yield from self._turn(self._commit_whole, whole, purpose="begin")
         return whole.fill(cursors)
 
@@ -281,7 +284,10 @@ class Transactions(Session):
 
     @procedure
     def _offer_lock(self) -> Steps[bool]:
-        """Returns False if the empty transaction is lost, or has blocked others for too long."""
+        """Lets the leader end the empty transaction for a waiting writer.
+
+        Returns False if the transaction is lost, or has blocked others for too long.
+        """
         empty, session = self._turns.empty, self._session
         try:
             yield from self._make_idle()

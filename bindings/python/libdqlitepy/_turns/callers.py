@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 
 T = TypeVar("T")
 Caller = weakref.ref[Any]
-"""Does not keep its task, thread or flow alive. A later one would get the same id()."""
+"""A weak reference to a task, thread or flow. An id() would not do, because a later object can get the same one."""
 
 _GENERATOR_FLAGS = 0x20 | 0x200  # CO_GENERATOR and CO_ASYNC_GENERATOR of `inspect`, which is slow to import
 _WRAPPERS = ("__enter__", "__exit__", "__aenter__", "__aexit__", "<genexpr>")
@@ -21,7 +21,7 @@ _WRAPPERS = ("__enter__", "__exit__", "__aenter__", "__aexit__", "<genexpr>")
 
 def running_task() -> Any:
     asyncio = sys.modules.get("asyncio")
-    # Another thread may be in the middle of importing it.
+    # Another thread may be in the middle of importing asyncio.
     return (asyncio and hasattr(asyncio, "current_task") and asyncio._get_running_loop() and asyncio.current_task()) or None
 
 
@@ -45,7 +45,7 @@ class Flow:
     task: Caller | None
     thread: int
     thread_lives: Caller  # since Python 3.14, the Thread object of an ended thread keeps its context
-    context: Caller | None  # of its task or job
+    context: Caller | None  # the context of the flow's task or job
     ref: Caller
 
 
@@ -54,7 +54,10 @@ _of_thread = threading.local()
 
 
 def flow() -> Caller:
-    """A task that is only one call of the driver, as those of `gather` and `wait_for` are, counts as the maker of that call."""
+    """Returns the caller's flow.
+
+    A task that is only one call of the driver, as those of `gather` and `wait_for` are, counts as the flow that made the call.
+    """
     known, asyncio = _flow.get(), sys.modules.get("asyncio")
     # As `running_task`, without the cost of a call.
     if not (running := asyncio and hasattr(asyncio, "current_task") and asyncio._get_running_loop() and asyncio.current_task()):
@@ -71,10 +74,11 @@ def flow() -> Caller:
     context = context_of(running) if running else None
     # A notebook's cells are tasks that run one after another in the very same context.
     if context is None or not (known and known.context and known.context() is context and has_ended(known.ref)):
-        token = _flow.set(known := Flow())  # only this reveals the context; a plain thread's or greenlet's is not "entered"
+        # Only the token reveals the current context. That of a plain thread or a greenlet is not "entered".
+        token = _flow.set(known := Flow())
         context = context if running else next(filter(_is_entered, gc.get_referents(token)), None)
     known.task, known.context = weakref.ref(running) if running else None, None if context is None else weakref.ref(context)
-    hash(known.task)  # a call can outlast its maker, and a dead reference has a hash only if it had one before
+    hash(known.task)  # caches the hash, which a dead reference cannot compute. A call can outlast its task
     known.thread_lives = weakref.ref(vars(_of_thread).setdefault("sign", Flow()))
     known.thread, known.ref = threading.get_ident(), weakref.ref(known)
     return known.ref
@@ -116,7 +120,7 @@ class OfMaker(Coroutine[Any, Any, T]):
 
 
 def task_or_thread() -> Caller:
-    """Unlike a flow, a thread outlasts its jobs."""
+    """Returns the caller's task, or else its thread. Unlike a flow, a thread outlasts its jobs."""
     own = flow()() if running_task() else None
     return (own and own.task) or weakref.ref(threading.current_thread())
 
@@ -130,7 +134,7 @@ def living_threads() -> list[Caller]:
 
 
 def living_tasks() -> list[Caller]:
-    """Lists those of the caller's event loop. No other loop is within reach."""
+    """Lists the tasks of the caller's event loop. Other loops cannot be reached."""
     return [weakref.ref(it) for it in sys.modules["asyncio"].all_tasks()]
 
 
@@ -147,7 +151,7 @@ def _is_wrapper(frame: FrameType) -> bool:
 def generator_of(frame: FrameType | None, *, iterated: bool = False) -> int:
     """Identifies the generator for which a frame enters or leaves a block, even through an ExitStack. Otherwise 0.
 
-    Anybody may finish or collect a generator, even inside another block. `iterated` skips those that are context managers.
+    Anybody may finish or collect a generator, even inside another block. `iterated` skips generators that are context managers.
     """
     while frame:
         if not _is_wrapper(frame):
@@ -168,5 +172,8 @@ def is_running(generator: int) -> bool:
 
 
 def is_closing_generator() -> bool:
-    """Nobody sees this exception. The generator's caller continues, and has run inside the generator's blocks so far."""
+    """Whether a GeneratorExit is being handled.
+
+    The program never sees that exception. The generator's caller continues, and has run inside the generator's blocks so far.
+    """
     return sys.exc_info()[0] is GeneratorExit

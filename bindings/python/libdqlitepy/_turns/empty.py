@@ -1,12 +1,12 @@
-"""Follows an implicit transaction in which every change has failed. It has the write lock, and perhaps nobody will end it.
+"""Tracks an *empty transaction*: an implicit one in which every change has failed.
 
-So another caller may end or continue it, and so may the leader. But the program may have caught the error, and may read and
-update under that lock, in any thread or task. It gets a moment for that. Later, one rule applies to the calls outside
-transaction() and run_transaction: if the lock is lost and anybody has read since the failure,
-each *member's* next change fails.
+Such a transaction has the write lock, and perhaps nobody will end it. So another caller may end or continue it, and the leader
+may end it. But the program may have caught the error, and may read and update under that lock, in any thread or task. So other
+callers first wait for a short grace period. Later, one rule applies to the calls outside transaction() and run_transaction: if
+the lock is lost and anybody has read since the failure, each *member's* next change fails.
 
-The members are the connection, whoever uses it next, and each flow that has failed or read. So neither a helper
-escapes the error, nor does a stranger take it away from a reader.
+The members are the connection (and so whoever uses it next), and each flow that has failed or read. So a helper of the failed
+caller gets the error too, and an unrelated caller cannot consume the error that a reader has to get.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from libdqlitepy._turns.scopes import Call
 
 # The leader ends an offered transaction only after 2 s.
 _SURELY_ALIVE_S = 1.0
-# From the latest failure. A read is a sign that the program continues.
+# The grace period counts from the latest failure. It is longer after a read, which shows that the program continues.
 _GRACE_S, _GRACE_AFTER_READ_S = 0.2, 0.8
 _FORGET_AGAIN_S = 1.0
 
@@ -29,17 +29,20 @@ class Hold:
     """The write lock of one empty transaction."""
 
     is_lost = has_read = has_read_under_lock = False
-    is_followed = False  # by a change, so that a later COMMIT no longer means this transaction
-    has_lost_rows = False  # that FAIL may have kept
+    is_followed = False  # whether a change has followed, so that a later COMMIT no longer means this transaction
+    has_lost_rows = False  # whether the rollback has undone rows that FAIL may have kept
 
 
 class EmptyTransaction:
     def __init__(self) -> None:
         self.is_open = False
         self.members: dict[callers.Caller, Hold] = {}
-        """With those of earlier transactions that have yet to learn of their loss. Readers join without any lock."""
+        """Each member's hold, also for earlier transactions whose members have yet to learn of the loss.
+
+        Readers add themselves without a lock.
+        """
         self._connection: callers.Caller = weakref.ref(self)
-        self._given_up = Hold()  # the latest
+        self._given_up = Hold()  # the hold that was given up last
         self.failed: dict[callers.Caller, callers.Caller] = {}
         """The flows that own the open transaction, each with its task or thread. Several only after a handover."""
         self.says_fail = False
@@ -51,7 +54,7 @@ class EmptyTransaction:
         self._failed_at = self._grace = self.offered_at = self._forget_at = 0.0
 
     def note_failure(self, statement: Statement) -> None:
-        """Assumes that the statement has kept rows, until the driver has found out otherwise."""
+        """Records a failed change. Assumes that the statement has kept rows, until the driver has found out otherwise."""
         callers.forget_ended(self.failed)
         self.failed[caller := callers.flow()] = callers.task_or_thread()
         if not (hold := self.members.get(self._connection)) or hold.is_lost:
@@ -62,7 +65,7 @@ class EmptyTransaction:
         self.is_open = self.attempt is statement  # unless a nested call has come between
 
     def pass_to_caller(self) -> None:
-        """Precedes a call that continues or ends the transaction. An earlier owner thereby loses its lock."""
+        """Makes the caller the owner before it continues or ends the transaction. Earlier owners thereby lose their lock."""
         hold, caller = self.members.get(self._connection), callers.flow()
         if self.is_open and hold and not hold.is_lost and caller not in self.failed:
             lost = Hold()
@@ -88,7 +91,7 @@ class EmptyTransaction:
         return any(not hold.is_followed for hold in self._losses().values())
 
     def note_fresh_start(self) -> None:
-        """The caller no longer relies on a lock that it has lost."""
+        """Forgets the caller's lost locks, because the caller no longer relies on them."""
         for member in self._losses():
             self.members.pop(member, None)
 
@@ -98,7 +101,7 @@ class EmptyTransaction:
             raise errors.OperationalError(messages.ROWS_LOST) if hold.has_lost_rows else lock_lost()
 
     def check_commit(self) -> None:
-        """A query may have written too, through the function of an extension."""
+        """Raises if a lost transaction had rows or a query, which may have written through the function of an extension."""
         for hold in self._losses().values():
             self._refuse(hold, has_read=hold.has_read_under_lock)
 
@@ -107,8 +110,8 @@ class EmptyTransaction:
         losses = self._losses()
         for hold in losses.values():
             self._refuse(hold, has_read=hold.has_read)
-        self._given_up.is_followed = True  # even if the connection has forgotten it, for its other members
-        if losses and statement and statement.kind.changes:  # others may leave later reads without a transaction
+        self._given_up.is_followed = True  # for the hold's other members, even if the connection has forgotten the hold
+        if losses and statement and statement.kind.changes:  # other statements may leave later reads without a transaction
             self.note_fresh_start()
             if statement.kind.verb == "UPDATE":
                 self.needs_row = statement
@@ -129,7 +132,7 @@ class EmptyTransaction:
         return hold
 
     def finish(self, *, in_transaction: bool) -> None:
-        """Follows the end of any call."""
+        """Updates the state after any call, and forgets the members that no longer matter."""
         if self.failed and not (self.is_open and in_transaction):
             self.is_open, self.says_fail, self.offered_at, self._forget_at = False, False, 0.0, 0.0
             self.failed = {}

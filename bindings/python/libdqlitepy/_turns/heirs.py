@@ -1,8 +1,8 @@
-"""Records whose commit may mean changes that the driver has dropped.
+"""Records which callers' next commit has to fail, because the driver has dropped changes that the commit may be meant for.
 
-A caller that ends with uncommitted changes may have worked for any thread or task. So the next commit of each one fails. The
-parent may also commit in a caller that starts later. That caller looks just like a server's next request, so only the first
-such commit with changes fails, and the first without any.
+A caller that ends with uncommitted changes may have worked for any thread or task. So each living thread and task is an *heir*
+with a *debt*: its next commit fails. The commit may also come from a caller that starts later. Such a caller looks just like a
+server's next request, so only two of their commits fail: the first with changes, and the first without any.
 """
 
 from __future__ import annotations
@@ -17,10 +17,10 @@ class Heirs(dict[callers.Caller, bool]):
     """Says for each caller whether its next commit fails. A rollback or that failure settles the debt."""
 
     def __init__(self) -> None:
-        self._unlisted: set[callers.Caller] = set()  # threads whose tasks owe, but only that thread can list them
+        self._unlisted: set[callers.Caller] = set()  # threads whose tasks owe; only each thread itself can list its tasks
         self._unclaimed: Counter[bool] = Counter()  # the debts of later callers, by whether the commit has changes
         self.invited: dict[callers.Caller, None] = {}
-        """The flows to which `in_transaction` has shown a debt. They may not commit their next change, so that fails."""
+        """The flows to which `in_transaction` has shown a debt. They might never commit their next change, so it fails."""
 
     def note_drop(self) -> None:
         for caller, owes in self.copy().items():
@@ -42,7 +42,10 @@ class Heirs(dict[callers.Caller, bool]):
         return self.is_heir(call) or (self._unclaimed[has_changes] > 0 and call.flow not in self)
 
     def settle(self, call: Call, *, has_changes: bool | None = None) -> None:
-        """`has_changes` describes a failed commit. A later caller's rollback may be a stranger's, and helps only itself."""
+        """Clears the caller's debt after its rollback or failed commit. `has_changes` describes the failed commit.
+
+        A later caller that rolls back may be unrelated to the dropped changes, so the debts of other later callers stay.
+        """
         if has_changes is not None and not self.is_heir(call):
             self._unclaimed -= Counter([has_changes])
         callers.forget_ended(self)

@@ -15,7 +15,11 @@ _savepoints = itertools.count(1)
 
 
 def refuse_late_member(scope: Scope) -> None:
-    """Its transaction would have been a savepoint of the failed one. That of a block's member is independent."""
+    """Raises if a member of a failed level or of a lost run_transaction begins a transaction.
+
+    That transaction would have been a savepoint of the failed one. The transaction of a `with db:` block's member is
+    independent.
+    """
     scope = continued(scope)
     if (isinstance(scope, Level) and scope.has_failed) or (scope.attempt_depth and scope.is_lost):
         raise scope.loss()
@@ -54,7 +58,7 @@ def abandon(turns: Ownership, level: Level) -> bool:
     if level.has_changes and not level.has_failed and callers.is_closing_generator():
         if level.is_nested and level.parent:
             level.parent.is_lost = True
-        elif level.has_changes_of_loop and level.loop:  # a commit instead could store half of the generator's own work
+        elif level.has_changes_of_loop and level.loop:  # committing instead could store half of the generator's own work
             turns.untold[level.loop] = messages.GENERATOR_CLOSED
             warn(messages.GENERATOR_CLOSED, category=RuntimeWarning)
     turns.scopes.fail(level, keeps_members=not level.read_only)

@@ -10,8 +10,8 @@ from libdqlitepy._turns.ownership import Ownership
 from libdqlitepy._turns.rules import DROP, FAIL, RUN, SKIP, SPARE, WAIT, Verdict
 from libdqlitepy._turns.scopes import Block, Call, Level, Purpose, Scope
 
-# Waiters also look by themselves, for an owner that has ended, a closed connection or a signal. The second time keeps a long
-# queue from using up the processor.
+# Waiters also poll, to notice an owner that has ended, a closed connection or a signal. The interval grows with each waiter, so
+# that a long queue does not use up the processor.
 _LOOK_AGAIN_S, _LOOK_LATER_PER_WAITER_S = 0.2, 0.005
 
 
@@ -25,7 +25,7 @@ class Turns(Ownership):
         self._woken_at = self._progress_at = 0.0
 
     def is_free(self, scope: Scope, purpose: Purpose, session: int) -> bool:
-        """Whether `rules` would surely let a call run, so that it need not ask."""
+        """Whether `rules` would surely let a call run, so that the call can skip `ask`."""
         if self._woken or scope.is_left or scope.is_lost or scope.snapshot or self.untold or self.empty.members:
             return False
         if self.heirs or self.owner:
@@ -43,13 +43,13 @@ class Turns(Ownership):
     def new_call(
         self, scope: Scope, named: Level | None, purpose: Purpose, sql: object, *, timeout: float, since: float
     ) -> Call:
-        """`sql` is the statement of an execute(), and then decides the purpose."""
+        """Describes a call for `rules`. `sql` is the statement of an execute(), and then decides the purpose."""
         ends_losses = self.ending_after_failure(sql) == "ROLLBACK"
         if self.untold and purpose != "rollback" and not ends_losses:
             self.tell_loss()
         if isinstance(sql, str):
             purpose = rules.purpose_of(self, sql, scope.live())
-        if purpose == "call":  # a snapshot is not on the session that this call is about
+        if purpose == "call":  # such a call is about the connection's own session, so snapshots are skipped
             while (live := scope.live()).snapshot and not live.is_lost:
                 scope = live.parent or self.outside
         call = Call(scope, self.scopes.origin(), named, purpose, timeout=timeout, since=since)
@@ -61,12 +61,15 @@ class Turns(Ownership):
         return call
 
     def may_use_spare(self, call: Call, *, in_transaction: bool) -> bool:
-        """Asks for a call that does not have the lock."""
+        """Whether a call that does not have the connection's lock may run on a spare session."""
         call.is_locked_out, call.wake = True, object
         return rules.decide(self, call, in_transaction=in_transaction) is SPARE
 
     def ask(self, call: Call, *, in_transaction: bool) -> Verdict:
-        """After RUN the call runs as `call.scope`. After WAIT it has to ask again when woken, or after `call.pause` seconds."""
+        """Returns the verdict for a call, and queues the call if it has to wait.
+
+        After RUN the call runs as `call.scope`. After WAIT it has to ask again when woken, or after `call.pause` seconds.
+        """
         if self.owner and not in_transaction:  # an exception has skipped `finish`
             self.end(is_lost=False)
         scope = call.scope.live()
@@ -88,7 +91,11 @@ class Turns(Ownership):
         return verdict
 
     def _settle(self, call: Call, in_transaction: bool, *, has_failed: bool) -> None:
-        """The caller that finds an ended flow's changes may be a stranger, so its error or rollback helps only itself."""
+        """Updates the heirs' debts for a rollback or the verdict DROP.
+
+        The caller that finds an ended flow's changes may be unrelated to that flow, so its error or rollback clears only its
+        own debt.
+        """
         if rules.row_of_transaction(self, call, in_transaction) == "left":
             self.heirs.note_drop()
             self.heirs.list_tasks(call)
@@ -109,7 +116,8 @@ class Turns(Ownership):
         # A signal handler may be holding the woken call up.
         if not woken or woken is call or now > self._woken_at + _LOOK_AGAIN_S:
             return False
-        # These delay nobody for long, but would have to wait while the other call waits for the write lock.
+        # Short reads and needless commits or rollbacks go first. They delay nobody for long, but would be stuck while the woken
+        # call waits for the write lock.
         is_short = call.purpose == "read" and call.scope is self.outside
         return not is_short and not rules.has_nothing_to_end(self, call, in_transaction)
 
@@ -125,12 +133,13 @@ class Turns(Ownership):
     def _enqueue(self, call: Call, scope: Scope, in_transaction: bool) -> None:
         if self._waits_in_vain(call, in_transaction):
             raise errors.from_code(errors.RETRY, 0, messages.NEEDS_THREAD)
-        # Programs start thousands of writers at once, so these wait for as long as other transactions end.
+        # Programs start thousands of writers at once. So a waiter's timeout restarts whenever another transaction ends, unless
+        # the waiter begins a transaction explicitly or waits for a transaction().
         since = call.since if call.purpose == "begin" or isinstance(self.owner, Level) else max(call.since, self._progress_at)
         if (remaining := since + call.timeout - _turns.monotonic()) <= 0:
             raise errors.from_code(errors.TIMEOUT, 0, messages.TIMED_OUT.format(call.timeout))
         if self.empty.is_open:
-            remaining = min(remaining, call.timeout / 2)  # its members get no more time than that
+            remaining = min(remaining, call.timeout / 2)  # the empty transaction's members get at most half of the timeout
         call.pause = min(remaining, _LOOK_AGAIN_S + _LOOK_LATER_PER_WAITER_S * len(self.waiters))
         if not call.queues:
             call.queues = [it.waiters for it in scope.outwards()]
@@ -164,14 +173,15 @@ class Turns(Ownership):
                 return
 
     def finish(self, session: int, has_failed: bool) -> None:
-        """Follows the end of the running call."""
+        """Updates the owner after the running call has ended, and wakes the next waiter."""
         in_transaction = _steps.in_transaction(session) == 1
         if self.waiters and not (in_transaction or has_failed or isinstance(self.running, Level)):
             self._progress_at = _turns.monotonic()
         if not in_transaction:
             self.note_exclusive(is_open=False)
         if self.owner and not in_transaction:
-            if has_failed and self.owner.attempt_depth:  # the function may catch the error, and commit its rest alone
+            # The function may catch the error, and must not commit only its remaining changes.
+            if has_failed and self.owner.attempt_depth:
                 self.owner.is_lost = True
             self.end(is_lost=has_failed)
         if self.empty.members:

@@ -1,11 +1,11 @@
 """Finds the scope of the running code. Nothing here needs the connection's lock.
 
-A block and a transaction() have the same members: their own code, and the work to which that passes its context. But Python
-also copies contexts by itself, so a context alone is no proof:
+A block and a transaction() have the same members: their own code, and the work to which that code passes its context. But
+Python also copies contexts by itself, so a context alone is no proof:
 
 * A new thread inherits no scope, because it may serve a pool.
-* After a failure, members cannot store the second half. Of the event loop's tasks, only those that exist at the failure stay
-  members, with the tasks that they start. Any other one has its context from a socket or a timer.
+* After a failure, members cannot store the remaining changes. Of the event loop's tasks, only those that exist at the failure
+  stay members, with the tasks that they start. Any other task has its context from a socket or a timer.
 * The loop over a generator is outside that generator's snapshot, because it may have abandoned the generator.
 """
 
@@ -22,7 +22,10 @@ from libdqlitepy._turns.scopes import Block, Level, Scope
 
 
 class _Tracer:
-    """Only contexts refer to it. So a failure need not search thousands of tasks if nobody has copied its context."""
+    """Shows whether a copy of a scope's context still exists, because only contexts refer to a tracer.
+
+    Without such a copy, a failure need not search thousands of tasks.
+    """
 
     def __init__(self, scope: Scope) -> None:
         self.scope, scope.tracer = scope, weakref.ref(self)
@@ -54,11 +57,11 @@ def continued(scope: Scope) -> Scope:
 
 
 class Membership:
-    """The scopes of one connection. Contexts can outlive that, so nothing here refers to it."""
+    """The scopes of one connection. Contexts can outlive the connection, so nothing here refers to it."""
 
     def __init__(self) -> None:
         self.outside = Scope(None)
-        self._of_generators: dict[int, list[Scope]] = {}  # their open `with db:` statements
+        self._of_generators: dict[int, list[Scope]] = {}  # the open `with db:` statements of each generator
         if getattr(sys.flags, "thread_inherit_context", False):
             threads.empty_in_new_threads(entered)
 
@@ -70,7 +73,8 @@ class Membership:
         scope = entered.get().get(self, self.outside)
         if scope.is_left:
             origin, scope = scope, continued(scope)
-            if origin.is_of_caller():  # its generator was closed elsewhere. Work that starts now is no part of it
+            # The scope's generator was closed elsewhere, so work that starts now is outside the scope.
+            if origin.is_of_caller():
                 self._set(scope)
         while scope.snapshot and scope.generator and scope.is_of_caller() and not callers.is_running(scope.generator):
             scope = continued(scope.previous or self.outside)
@@ -118,7 +122,7 @@ class Membership:
         return scope
 
     def fail(self, scope: Scope, *, keeps_members: bool) -> None:
-        """Call it before the rollback, so that no change of a member follows that."""
+        """Marks a scope as failed. Call it before the rollback, so that no member's change can follow the rollback."""
         if scope.has_failed:
             return
         scope.keeps_members, scope.has_failed = keeps_members, True
@@ -128,7 +132,7 @@ class Membership:
                 scope.searched_loop = weakref.ref(task.get_loop())
 
     def _mark_tasks(self, scope: Scope, own: object) -> bool:
-        """Marks the contexts of the scope's tasks, which pass the mark on. Returns False if one is out of reach."""
+        """Marks the contexts of the scope's tasks, which pass the mark on. Returns False if a context cannot be reached."""
         for task in sys.modules["asyncio"].all_tasks() - {own, scope.task and scope.task()}:
             if (context := callers.context_of(task)) is None:
                 return False
@@ -152,5 +156,5 @@ class Membership:
             _drop_tracers()
         if isinstance(scope, Block) and scope.parent:  # tasks that start each other in blocks would form an endless chain
             scope.parent = scope.previous = scope.parent.live()
-        elif scope.snapshot:  # and so would abandoned generators
+        elif scope.snapshot:  # abandoned generators would form such a chain too
             scope.previous = scope.parent

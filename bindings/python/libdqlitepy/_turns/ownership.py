@@ -28,8 +28,9 @@ class Ownership:
         """The scope of the call that has the lock. The drivers skip this package while no scope is involved."""
         self.wants_lock = False  # whether the running statement, even one without a scope, may be waiting for the write lock
         self.writer: callers.Caller | None = None
-        """The flow of the latest call that could begin a transaction. This flow owns an open one that no scope owns."""
-        self.hidden_writer: callers.Caller | None = None  # whose transaction `in_transaction` has denied to another flow
+        """The flow of the latest call that could begin a transaction. This flow owns an open transaction that no scope owns."""
+        # The flow whose transaction `in_transaction` has hidden from another flow.
+        self.hidden_writer: callers.Caller | None = None
         self._exclusive = 0  # grows at the start and the end of each transaction that nobody may join, and so is odd inside
         self.heirs = Heirs()
         self.repeats: Repeats | None = None  # of the run_transaction whose transaction is open
@@ -44,7 +45,7 @@ class Ownership:
         return owner
 
     def note_block(self, block: Scope, session: int) -> None:
-        """A new block continues its caller's transaction, so that its tasks can work for it."""
+        """Makes a new block the owner of its caller's open transaction, so that the block's tasks can join that transaction."""
         is_open = _steps.in_transaction(session) == 1 and not (self.empty.is_open or self.owner or self.allows_handover)
         if is_open and isinstance(block, Block) and self.writer is block.flow:
             self.owner, block.writers = block, {block.flow}
@@ -81,7 +82,7 @@ class Ownership:
         writer, scope = self.writer, self.scopes.current()
         if isinstance(scope, Level):
             return False
-        # In this order, an open transaction cannot be that of the next writer.
+        # `writer` is compared again last, so the open transaction cannot be that of the next writer.
         is_left = writer and callers.has_ended(writer) and is_open() and writer is self.writer
         if not is_left or self.owner or self.empty.is_open or self.allows_handover:
             call = Call(scope, scope, None, "commit", timeout=0, since=0) if self.heirs else None
@@ -96,7 +97,7 @@ class Ownership:
         return _steps.in_transaction(session) == 1 and self.writer is self.hidden_writer is not callers.flow()
 
     def has_own_transaction(self, scope: Scope | None) -> bool:
-        """Whether it is a transaction() or run_transaction, which never continues the transaction of a failed statement."""
+        """Whether the scope is a transaction() or run_transaction, which never continues a failed statement's transaction."""
         return isinstance(scope, Level) or bool(self.repeats and scope and scope is self.owner)
 
     def may_rely_on_lock(self, scope: Scope) -> bool:
@@ -104,7 +105,7 @@ class Ownership:
         return (isinstance(scope, Level) and scope.read_only) or not self.has_own_transaction(scope)
 
     def note_stop(self) -> None:
-        """Follows a cancellation or an interrupt, which may have ended the transaction."""
+        """Notes that a cancellation or an interrupt may have ended the transaction."""
         self.empty.offered_at = 0.0
 
     def note_statement(self, statement: Statement) -> None:
@@ -129,7 +130,7 @@ class Ownership:
     def note_change(self, statement: Statement | None = None) -> None:
         self.note_begin()
         if (scope := self.running) and 0 < scope.attempt_depth == scope.exits:
-            scope.has_changes = True  # outside the function's nested blocks
+            scope.has_changes = True  # the function of run_transaction has changes outside its nested blocks
         self.empty.attempt = None
         if self.empty.members and not self.has_own_transaction(self.running):
             self._pass_empty()
@@ -162,7 +163,10 @@ class Ownership:
         return not self.owner and self.empty.attempt is statement and _steps.in_transaction(session) == 1
 
     def check_commit(self, *, is_certain: bool = True) -> None:
-        """A statement that may fail to compile is not certain. The program may then continue to rely on its lock."""
+        """Raises if the running call may not commit.
+
+        `is_certain` is false for a statement that may fail to compile. The program may then continue to rely on its write lock.
+        """
         if (scope := self.running) and (scope.has_failed or scope.is_lost):
             raise scope.loss()
         if isinstance(scope, Level) and not scope.is_left:
@@ -187,7 +191,7 @@ class Ownership:
         self._pass_empty()
         if isinstance(block := self.outermost(), Block):
             block.is_lost |= block is not self.running or self._would_end_for_others(block)
-            if not (block.has_failed or self.allows_handover):  # its tasks may outlast it
+            if not (block.has_failed or self.allows_handover):  # the block's tasks may outlast the block
                 self.heirs.update(dict.fromkeys(block.writers - {callers.flow(), block.flow}, True))
 
     def ending_after_failure(self, sql: object) -> str | None:
@@ -195,11 +199,11 @@ class Ownership:
         return plain_ending_of(sql) if (self.untold or self.empty.members or self.heirs) and isinstance(sql, str) else None
 
     def is_loss_pending(self, ending: str) -> bool:
-        """Whether this COMMIT or ROLLBACK means a transaction that the driver has ended. Lost changes allow only the second."""
+        """Whether this COMMIT or ROLLBACK means a transaction that the driver has ended. Lost changes allow only ROLLBACK."""
         return self.empty.is_lost() or (ending == "ROLLBACK" and callers.task_or_thread() in self.untold)
 
     def forget_losses(self) -> None:
-        """For a caller that rolls back anyway."""
+        """Drops the caller's pending errors about lost transactions, because the caller rolls back anyway."""
         if self.untold or self.empty.members:
             self.untold.pop(callers.task_or_thread(), None)
             scope = self.scopes.current()
@@ -209,7 +213,7 @@ class Ownership:
 
     @contextmanager
     def resuming(self) -> Iterator[None]:
-        """Surrounds a resume(), which is told of no loss. It ends the losses only if it succeeds."""
+        """Keeps a pending error from being raised inside resume(). The losses are forgotten only if resume() succeeds."""
         caller = callers.task_or_thread()
         message = self.untold.pop(caller, None)
         try:
@@ -227,7 +231,7 @@ class Ownership:
             raise errors.OperationalError(message)
 
     def end(self, *, is_lost: bool) -> None:
-        """Follows the end of the owner's transaction."""
+        """Clears the owner after its transaction has ended."""
         if is_lost:
             self.note_rollback()
         if isinstance(block := self.outermost(), Block):
@@ -238,7 +242,7 @@ class Ownership:
         self.note_exclusive(is_open=False)
 
     def abandoned(self) -> Scope | None:
-        """Returns the outermost scope that was left with changes to undo. Nobody else may run before that."""
+        """Returns the outermost scope that was left with changes to undo. Nobody else may run before the undo."""
         owner, found = self.owner, None
         if isinstance(owner, Block) and owner.is_left and not owner.is_abandoned:
             self.owner = None

@@ -69,7 +69,10 @@ def means_dropped_changes(turns: Ownership, call: Call, in_transaction: bool) ->
 
 
 def has_nothing_to_end(turns: Ownership, call: Call, in_transaction: bool) -> bool:
-    """Changes from outside blocks count, because the block's own threads may have made them."""
+    """Whether the call commits or rolls back a block that has no changes.
+
+    Changes from outside blocks count, because the block's own threads may have made them.
+    """
     if call.purpose not in ("commit", "rollback") or not isinstance(scope := call.scope.live(), Block):
         return False
     has_waiters = call.purpose == "commit" and scope.waiters not in ([], [call])
@@ -94,7 +97,7 @@ def row_of_transaction(turns: Ownership, call: Call, in_transaction: bool) -> st
 
 
 def _row_of_level(turns: Ownership, owner: Level, call: Call) -> str:
-    # A level that was left is about to be committed or undone. Only a call inside that call cannot wait for the end.
+    # A level that was left is about to be committed or undone. All calls wait for that, except one nested in the ending call.
     if not call.wake if owner.is_left else call.scope.live() is owner:
         return "own"
     # Work that was started in the transaction expects to see its commit.
@@ -106,7 +109,7 @@ def _row_of_block(turns: Ownership, owner: Scope, call: Call) -> str:
     if owner in (scope, scope.acts_for):
         return "own"
     if call.is_locked_out and turns.blocks_thread and turns.repeats:
-        return "level"  # this run_transaction keeps the lock, so nobody can work for it
+        return "level"  # this run_transaction keeps the connection's lock, so no other thread can join it
     if owner in call.scope.outwards():
         return "enclosing block"
     return "handed over" if turns.allows_handover and scope is turns.outside and not turns.repeats else "foreign"
@@ -121,7 +124,10 @@ def _row_of_flow(turns: Ownership, call: Call) -> str:
 
 
 def _row_of_empty(turns: Ownership, call: Call) -> str:
-    """Even a stranger's query may run in an empty transaction, so that a helper's query has the lock of its caller."""
+    """Returns the row for an empty transaction.
+
+    Any flow's query may run in that transaction, so that a helper of the failed caller reads under the same write lock.
+    """
     empty = turns.empty
     is_foreign = call.flow not in empty.failed and not turns.allows_handover
     if is_foreign and empty.says_fail:

@@ -21,23 +21,23 @@ class Scope:
     """Code that shares a transaction. Each connection has one object of this class itself, for the code outside blocks."""
 
     is_left = has_failed = has_changes = False
-    is_lost = False  # whether its transaction has ended without it
-    is_abandoned = False  # whether the next caller has to undo what it still owns
-    exits = 0  # how many `with db:` statements have yet to leave it
-    attempt_depth = 0  # the value of `exits` for the function of a run_transaction, while that call runs in it
+    is_lost = False  # whether the scope's transaction has ended before the scope
+    is_abandoned = False  # whether the next caller has to undo the changes that the scope still owns
+    exits = 0  # how many `with db:` statements have yet to leave the scope
+    attempt_depth = 0  # while a run_transaction runs in the scope: the value of `exits` for its function
     snapshot: Snapshot | None = None
-    generator = 0  # that has begun this level, and may yield inside it
-    has_changes_of_loop = False  # over that generator
+    generator = 0  # identifies the generator that has begun this level, and may yield inside it
+    has_changes_of_loop = False  # whether the loop over that generator has made changes
 
     acts_for: Scope | None = None  # the block from which a generator leaves in another thread or task
-    keeps_members = False  # after its failure
-    tracer: weakref.ref[Any] | None = None  # lives as long as a context that was copied inside it
-    searched_loop: weakref.ref[Any] | None = None  # in which all its tasks are marked
+    keeps_members = False  # whether late members stay in the scope after its failure
+    tracer: weakref.ref[Any] | None = None  # lives as long as a context copied inside the scope
+    searched_loop: weakref.ref[Any] | None = None  # the event loop in which the scope's tasks are all marked
 
     def __init__(self, parent: Scope | None) -> None:
         self.parent = self.previous = parent  # the context returns to `previous`, which differs after tx.transaction()
         self.task, self.thread = callers.task(), threading.get_ident()
-        self.waiters: list[Call] = []  # with those of the scopes inside it
+        self.waiters: list[Call] = []  # includes the waiters of inner scopes
 
     def is_of_caller(self) -> bool:
         return self.thread == threading.get_ident() and self.task == callers.task()
@@ -56,7 +56,10 @@ class Scope:
         return scopes
 
     def loss(self) -> errors.Error:
-        """No TransactionLostError, which invites a repetition: an operator may have ended the transaction."""
+        """Returns the error for a call in a failed or lost scope.
+
+        It is no TransactionLostError, which invites a repetition, because an operator may have ended the transaction.
+        """
         if self.has_failed:
             return errors.ProgrammingError(messages.LATE)
         return errors.OperationalError(messages.LEVEL_LOST if isinstance(self, Level) else messages.BLOCK_LOST)
@@ -81,7 +84,7 @@ class Level(Scope):
         super().__init__(parent)
         self.read_only, self.generator = read_only, generator
         self.loop = callers.task_or_thread() if generator else None
-        """Who iterates over its generator."""
+        """The task or thread that iterates over the level's generator."""
 
 
 class Snapshot:
@@ -107,11 +110,11 @@ class Call:
     ) -> None:
         self.scope, self.named, self.purpose, self.timeout = scope, named, purpose, timeout
         self.origin = origin
-        """The scope in which its work was started, and which may have been left since."""
+        """The scope in which the caller's work was started, and which may have been left since."""
         self.flow, self.thread, self.since = callers.flow(), threading.get_ident(), since
         self.task_or_thread, self.thread_of_task = callers.task_or_thread(), callers.thread_of_task()
         self.wake: Callable[[], object] | None = None
-        """Ends its pause. A call inside another call has none, because it cannot wait."""
+        """Ends the call's pause. None for a call inside another call, which cannot wait."""
         self.pause = 0.0
         self.queues: list[list[Call]] = []
 

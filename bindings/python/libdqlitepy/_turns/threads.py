@@ -1,4 +1,4 @@
-"""Keeps a context variable from new threads, which inherit their starter's context on free-threaded Python.
+"""Hides a context variable from new threads, which inherit their starter's context on free-threaded Python.
 
 `threading` keeps this module alive at exit, so it must not refer to `typing` (see closer.py).
 """
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 @cache
 def empty_in_new_threads(mapping: ContextVar[Any]) -> None:
-    """Threads offer no hook. One that is given its `context` explicitly keeps that."""
+    """Wraps Thread.start, because threads offer no hook. A thread that is given a `context` explicitly keeps that context."""
     start = threading.Thread.start
 
     @wraps(start)

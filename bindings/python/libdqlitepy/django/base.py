@@ -44,7 +44,7 @@ class ReplicatedConnection(sqlite3.Connection):
         require_replicated(self, ImproperlyConfigured(advice))
 
     def execute(self, sql: str, parameters: Any = (), /) -> sqlite3.Cursor:
-        """Django runs its first statements here, before its wrapper of errors knows the connection."""
+        """Adds the cause to errors. Django runs its first statements here, before its error wrapper knows the connection."""
         try:
             return super().execute(sql, parameters)
         except sqlite3.OperationalError as error:
@@ -81,7 +81,7 @@ def _uri(settings: Mapping[str, Any], fences: list[str]) -> str:
         )
     # mode=rw never creates a local file.
     query = {"vfs": "dqlitepy", **options} if options else {"mode": "rw"}
-    # The library refuses a folder that means nothing, and cannot see that NAME had none.
+    # The library refuses a path whose folder has no effect. `alias=yes` says that NAME had no folder.
     if options and "/" not in os.fspath(settings["NAME"]):
         query["alias"] = "yes"
     if fences:

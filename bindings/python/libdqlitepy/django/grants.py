@@ -95,7 +95,7 @@ def _run_under(inherited: Ties, function: Callable[..., Any], /, *arguments: Any
 
 @cache
 def _follow_threads() -> None:
-    """Passes grants on to new threads, which offer no hook. That also weakens the ties of an inherited context."""
+    """Passes grants on to new threads by wrapping Thread.start. The wrapper also weakens the ties of an inherited context."""
     start = threading.Thread.start
 
     @wraps(start)
@@ -104,7 +104,7 @@ def _follow_threads() -> None:
             module = getattr(getattr(thread, "_target", None) or thread, "__module__", None)
             strongest = Tie.UNTIL_END if module in _POOL_MODULES else Tie.UNTIL_ORDERLY_END
             inherited = tuple((grant, min(tie, strongest)) for grant, tie in inherited)
-            # It stays a method, because other wrappers, such as Sentry's, call its function with the thread.
+            # `run` stays a method, because other wrappers, such as Sentry's, call its function with the thread.
             vars(thread)["run"] = MethodType(partial(_run_thread, inherited, thread.run), thread)
         start(thread)
 
@@ -115,8 +115,8 @@ def _follow_threads() -> None:
 def _follow_executors() -> None:
     """Passes grants on to each call, because one thread of an executor runs work from inside a block and from after it."""
     try:
-        from concurrent.futures import Future, ThreadPoolExecutor  # noqa: PLC0415 (it fails in an atexit function)
-    except RuntimeError:  # the main thread has ended, so the program cannot load it either
+        from concurrent.futures import Future, ThreadPoolExecutor  # noqa: PLC0415 (this import fails in an atexit function)
+    except RuntimeError:  # the main thread has ended, so the program cannot import executors either
         return
     add_done_callback = Future.add_done_callback
     submit: Callable[..., Any] = ThreadPoolExecutor.submit
@@ -138,5 +138,5 @@ def _follow_executors() -> None:
 
 
 def _run_thread(inherited: Ties, run: Callable[[], None], thread: threading.Thread) -> None:
-    vars(thread).pop("run", None)  # a reference cycle
+    vars(thread).pop("run", None)  # breaks a reference cycle
     _run_under(inherited, run)

@@ -71,7 +71,7 @@ class _Lease(Candidate):
                 self._give_up()
 
     def _end_grant(self, grant: Grant, *, has_failed: bool) -> None:
-        """Makes the grant's work late, except for the code that has acquired it."""
+        """Ends the grant. Work that still runs under it is then late, except for the code that has acquired the lease."""
         if not grant.has_ended and self.remaining:
             if grant.caller is caller():
                 grant.has_ended_orderly = not has_failed

@@ -21,7 +21,7 @@ from libdqlitepy.sqlite3._connection import Connection as Connection, Cursor as 
 # The standard dbapi2.connect would open a local file.
 globals()["dbapi2"] = _sys.modules[f"{__name__}.dbapi2"] = _sys.modules[__name__]
 
-if not _TYPE_CHECKING:  # where it would hide mistyped names
+if not _TYPE_CHECKING:  # for a type checker, `__getattr__` would hide mistyped names
 
     def __getattr__(name: str) -> object:
         """Returns the deprecated names, which the standard module also has only in this way."""

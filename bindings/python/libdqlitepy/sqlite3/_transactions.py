@@ -29,7 +29,7 @@ class Transactions(sqlite3.Connection):
     _depth = 0
     """The number of open blocks."""
     _thread = 0
-    """The thread that has begun the outermost one."""
+    """The thread that has begun the outermost block."""
     _settled_changes = 0
     """The value of total_changes at the last commit() or rollback()."""
     _interrupts = 0
@@ -76,7 +76,7 @@ class Transactions(sqlite3.Connection):
         return False
 
     def _reopens(self) -> bool:
-        """With autocommit=False, a transaction is always open."""
+        """Whether the standard module always keeps a transaction open, as it does with autocommit=False."""
         return getattr(self, "autocommit", None) is False
 
     def _block(self) -> Generator[Self, None, None]:
@@ -94,7 +94,7 @@ class Transactions(sqlite3.Connection):
         try:
             try:
                 self.execute("BEGIN IMMEDIATE")
-            except sqlite3.Error:  # perhaps because another thread has just begun one
+            except sqlite3.Error:  # perhaps because another thread has just begun a transaction
                 is_ours = False
                 raise
             self._thread = threading.get_ident()
@@ -147,11 +147,12 @@ class Transactions(sqlite3.Connection):
 
         After interrupt(), SQLite refuses every statement while a cursor has unread rows.
         """
-        # The block's own error says more, and a closed connection cannot commit.
+        # Errors are suppressed, because the block's own error says more, and a closed connection cannot commit.
         with suppress(sqlite3.ProgrammingError):
             try:
                 if not self.in_transaction:
-                    self.execute("BEGIN")  # adopts the writes of an open blob or cursor, which would commit when that closes
+                    # Takes in the writes of an open blob or cursor, which would otherwise commit at its close.
+                    self.execute("BEGIN")
                 self.execute("ROLLBACK")
                 if ends_block:
                     self._refuse_commits(False)
@@ -166,7 +167,7 @@ class Transactions(sqlite3.Connection):
             raise
 
     def _refuse_in_block(self, call: str) -> None:
-        """Names the call, where the extension would report an I/O error."""
+        """Raises inside a block with an error that names the call. The extension itself would only report an I/O error."""
         if self._depth:
             raise sqlite3.ProgrammingError(
                 f"{call} would commit a part of transaction(): leave it out, or move it after the block"

@@ -21,7 +21,7 @@ IN_MEMORY = f"file::memory:?cache=private&vfs={_VFS}"
 
 
 def uri_of(database: Name, keys: Mapping[str, object]) -> str:
-    """Returns a result of its own unchanged."""
+    """Returns the URI for a name and keys. A URI that this function has made is returned unchanged."""
     name = os.fsdecode(database)
     try:
         pairs = [f"{quote(key)}={_quoted(key, value)}" for key, value in keys.items() if value is not None]

@@ -119,7 +119,7 @@ fn head_of(gil: &Gil, rows: u64, with_types: bool) -> Result<std::result::Result
         } else {
             ptr::null_mut()
         };
-        // SAFETY: both arrays have that room.
+        // SAFETY: both arrays have `room` entries.
         match unsafe {
             head(
                 rows,
@@ -169,7 +169,7 @@ fn take_rows(
     size: &mut u64,
 ) -> Result<(c_int, bool)> {
     thread_local! {
-        /// Allocating it would cost a twentieth of a short query.
+        /// The buffer is reused, because allocating it would cost a twentieth of a short query.
         static BUFFER: Cell<Vec<Value>> = const { Cell::new(Vec::new()) };
     }
     let (fetch, mut count) = (library()?.fetch, 0);
