@@ -40,10 +40,10 @@ WITH_FILES = ("--one-instance", "--lease", "60s", "--files", "*")
 Row = tuple[str, float, float]
 INSERT, OPEN = "FUSE requests for an INSERT", "FUSE requests to open, read and close"
 READS = "reading 1,000 small files, times as long"
-# The kernel keeps these three from their targets, so they must only not get worse (docs/reference/performance.md).
-# SQLite's own system calls exceed two targets (docs/internals/mount.md#requests). On a busy machine an open overtakes the
-# release of the connection before it, and costs as much as beside another one.
-# A small file needs four requests, each of which takes longer than reading it from a plain folder.
+# The kernel keeps these three figures from their targets, so they must only not get worse (docs/reference/performance.md).
+# SQLite's own system calls exceed two targets (docs/internals/mount.md#requests). On a busy machine an open overtakes the release
+# of the previous connection, and then costs as much as an open beside another connection. A small file needs four requests, each
+# of which takes longer than reading the file from a plain folder.
 REACHED = {INSERT: 7, OPEN: 56, READS: 8}
 
 

@@ -22,7 +22,7 @@ from support import nodejs  # noqa: E402
 
 # The query's name in queries.js, its count in a round, the other program, and the highest ratio.
 CASES = {"by key": ("key", 2000, "C on a queue", 2.0), "1,000 rows": ("rows", 40, "better-sqlite3", 2.0)}
-# Until then the JIT compiler works.
+# The first rounds do not count, because the JIT compiler is still working.
 WARM_ROUNDS = 8
 
 

@@ -39,7 +39,7 @@ class Runner:
     """The commands of a side's process."""
 
     def __init__(self, folder: str, keys: dict[str, str]) -> None:
-        ctypes.CDLL(built("libsqlite3.so.0"), ctypes.RTLD_GLOBAL)  # Python's sqlite3 then finds this one
+        ctypes.CDLL(built("libsqlite3.so.0"), ctypes.RTLD_GLOBAL)  # Python's sqlite3 then uses this SQLite
         self.folder, self.keys, self.runs = folder, keys, 0
         self.first: Any = keys and import_module("libdqlitepy").open("first", **keys)
         self.servers: list[int] = []

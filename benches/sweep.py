@@ -68,7 +68,7 @@ def profile(system: System, path: str) -> Iterator[None]:
     pids = ",".join(map(str, system.pids()))
     with subprocess.Popen(["perf", "record", "-q", "-B", "-N", "-e", "cpu-clock", "-F", "5000", "-o", path, "-p", pids]) as perf:
         try:
-            time.sleep(1.5)  # perf gives no sign once it records
+            time.sleep(1.5)  # perf gives no sign when it has begun to record
             yield
         finally:
             perf.send_signal(signal.SIGINT)

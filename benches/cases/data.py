@@ -38,7 +38,7 @@ def keys(n: int, end: int = 1000) -> list[tuple[int]]:
 
 
 def each(results: Iterable[object]) -> None:
-    """Runs a generator whose results may differ between the sides."""
+    """Exhausts a generator and discards its results, which may differ between the sides."""
     for _ in results:
         pass
 

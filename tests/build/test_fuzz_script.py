@@ -7,7 +7,7 @@ import subprocess
 import pytest
 from support import ROOT
 
-# It manages 400 inputs in any time, and at most $MOST if it is given a number.
+# A fake fuzz target. It reports 400 inputs for a limit of time, and at most $MOST for a number of runs.
 TARGET = """
 inputs=400
 for word; do case $word in -runs=*) inputs=$((${word#*=} < MOST ? ${word#*=} : MOST)) ;; esac; done

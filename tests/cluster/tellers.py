@@ -23,7 +23,7 @@ INSERT INTO account VALUES {", ".join(f"({it}, 0)" for it in range(ACCOUNTS))};
 VIEW = "SELECT id, tag, (SELECT json_group_array(balance) FROM account) FROM ledger ORDER BY id DESC LIMIT 1"
 ENTER = "INSERT INTO ledger(tag, payer, payee, amount) VALUES (?, ?, ?, ?)"
 MOVE = "UPDATE account SET balance = balance + iif(id = ?, -1, 1) * ? WHERE id IN (?, ?)"
-# Both reveal whether an entry exists: by an error, and by a count. COUNT changes no page, so its commit is empty.
+# Both statements reveal whether an entry exists: by an error, and by a count. COUNT changes no page, so its commit is empty.
 VIOLATE = "INSERT INTO impossible SELECT NULL FROM ledger WHERE id = ? AND tag = ?"
 COUNT = "UPDATE ledger SET amount = amount WHERE id = ? AND tag = ?"
 QUESTIONS = ("audit", "violate", "count")
@@ -90,7 +90,7 @@ class Branch:
 
         begins = threading.Event()
         self.has_entered.clear()
-        # A question that waits may keep the lock from the others, so each round has only one.
+        # A question that waits may keep the lock from the others, so each round has only one question.
         form, kind = [("whole", "violate"), ("pipelined", "count"), ("pipelined", "violate"), ("whole", "audit")][self.round % 4]
         for task in [("pipelined", "transfer"), (form, kind)]:
             db = self.connect(task[0])

@@ -98,7 +98,7 @@ def test_a_founder_that_has_lost_its_list_of_members_does_not_lead_alone(three):
 
 
 def lose_change(node, member, change):
-    """Damages the entry of that change, and sets cluster.yaml back, as a crash of a release before 0.9 can leave it."""
+    """Damages the log entry of `change`, and sets cluster.yaml back, as a crash of a release before 0.9 can leave the file."""
     members = node.dir / "cluster.yaml"
     (record,) = (it for it in re.findall(r"- .*\n(?:  .*\n)+", members.read_text()) if f"{member.address}\n" in it)
     earlier, role = {"promotion": (record.replace("Role: 0", "Role: 2"), 1), "addition": ("", 2)}[change]
@@ -112,7 +112,10 @@ def lose_change(node, member, change):
 
 
 def lose_last_voter(cluster, change):
-    """Restarts all members but the one that was promoted last, without that change. Returns it, once the others wait for it."""
+    """Makes the other members lose `change` of the voter that was promoted last, and restarts them.
+
+    Returns that voter once the others wait for it.
+    """
     kill(*cluster.nodes)
     log = b"".join(path.read_bytes() for path in sorted(cluster.nodes[0].dir.glob("open-*")))
     *others, last = sorted(cluster.nodes, key=lambda node: log.index(node.address.encode() + b"\0\1"))
@@ -269,7 +272,7 @@ def refuse_vote_as_leader(leader_id, leader, member, term, answered):
 
 
 def test_only_a_refused_question_starts_a_new_term(three):
-    """A leader also sends a refused vote to open a connection. That does not show a leader that cannot report."""
+    """A leader also sends a refused vote to open a connection. Such a vote is no sign that the leader cannot report."""
     a, b, _ = three.nodes
     leader_id = three.status(a)["id"]
     kill(*three.nodes)

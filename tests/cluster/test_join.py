@@ -482,7 +482,7 @@ def test_the_first_of_the_list_wiped_while_the_others_are_down(cluster):
 
     wait_until(stopped, 20, lambda: f"the new cluster goes on: {errors[0]}")
     assert three[2].address in errors[0].error or three[3].address in errors[0].error, errors[0].error
-    # Nor does it serve again while the other one is there.
+    # The new cluster does not serve after a restart either, while the old cluster runs.
     first.kill()
     reply = first.begin().wait(START)
     assert reply.code == MISUSE and "empty data directory" in reply.error, str(reply)
@@ -769,7 +769,7 @@ def test_a_list_that_leads_into_another_cluster(cluster):
         node.kill()
     first.wipe()
     first.list = None
-    # While the new node is empty, the spare would make it stop.
+    # The spare is paused, because its messages would stop the new node while that node is empty.
     spare.worker.pause()
     first.start().open_db().exec("CREATE TABLE theirs(a)")
     spare.worker.resume()

@@ -34,7 +34,7 @@ class Bank:
         self.addresses = [self.net.address(host) for host in HOSTS]
         self.failing = faulty_disk(work, (ROOT / "tests/support/failing_calls.c").read_text())["LD_PRELOAD"]
         self.programs, self.old_hosts = {}, ()
-        self.victims = []  # of each round
+        self.victims = []  # the host that each round's fault has hit
 
     def open(self, old_hosts=()):
         self.old_hosts = old_hosts
@@ -84,7 +84,7 @@ class Bank:
         self.victims.append(None if fault == "fence" else leader)
         self.net.shape(rtt=2)
         self.flush.set(self.rng.choice([5, 20, 60]))
-        # Each ordinary transaction waits until no commit is pending. Without them, long chains form.
+        # Each ordinary transaction waits until no commit is pending. Without ordinary ones, long chains of pending commits form.
         forms = forms or 2 * EARLY + self.rng.choice([EARLY, ORDINARY])
         if fault == "doomed":
             self.start_tellers([leader], [])
@@ -136,7 +136,7 @@ class Bank:
         assert copies == [[ledger, [last]]] * 2
         calls = defaultdict(dict)
         for line in (self.work / "answers").read_text().splitlines():
-            with suppress(json.JSONDecodeError):  # a kill may cut one off
+            with suppress(json.JSONDecodeError):  # a kill may cut a line off
                 tag, facts = json.loads(line)
                 calls[tag].update(facts, tag=tag)
         print(sorted(Counter((it["form"], it.get("outcome", "killed")) for it in calls.values()).items()))

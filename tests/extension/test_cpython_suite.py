@@ -41,7 +41,7 @@ EXCLUDED_FOR_OURS = {
     ),
     "test_dbapi.OpenTests.test_factory_database_arg": "It expects a factory to get the path, and not a URI.",
     "test_factory.TextFactoryTests.test_optimized_unicode": PLACE_OF_WARNING,
-    # These are of Python 3.12 and later.
+    # The following cases exist only in Python 3.12 and later.
     "test_dbapi.CursorTests.test_execute_named_param_and_sequence": PLACE_OF_WARNING,
     "test_dbapi.ModuleTests.test_deprecated_version": PLACE_OF_WARNING,
     "test_types.DateTimeTests.test_sqlite_date": PLACE_OF_WARNING,

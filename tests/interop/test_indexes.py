@@ -51,7 +51,7 @@ def alone(place, first):
 
 
 def without_yaml_files(place, first):
-    """Only go-dqlite's package `app` writes them."""
+    """Only go-dqlite's package `app` writes info.yaml and cluster.yaml."""
     first.kill()
     with mock.patch.object(place, "known_id", return_value=place.known_id(first.address)):
         for name in "info.yaml", "cluster.yaml":

@@ -58,7 +58,7 @@ def test_go_dqlite_refuses_until_the_log_is_unpacked(tmp_path, address, request,
 
 @pytest.mark.parametrize(("writes", "has_mark"), [(0, True), (70, True), (70, False)])
 def test_a_log_that_go_dqlite_has_set_aside_stops_the_start(tmp_path, address, newer, writes, has_mark):
-    """With 70 writes, its log grows beyond the end that the manifest knows."""
+    """With 70 writes, go-dqlite's log grows beyond the end that the manifest knows."""
     directory = tmp_path / address
     add_rows(directory, 50)
     (directory / GUARD).unlink(missing_ok=True)
@@ -77,7 +77,7 @@ def test_a_log_that_go_dqlite_has_set_aside_stops_the_start(tmp_path, address, n
         assert done.returncode == 1 and "another program" in done.stdout + done.stderr, done
     assert program.run("recover", "--yes", directory).returncode == 1
     assert contents(directory) == before and not damage.inspect(directory)["commands"]
-    # This follows the advice.
+    # Follows the advice of the error: removes go-dqlite's segments, and puts ours back.
     for segment in [*sorted(directory.glob("0*"))[1:], *directory.glob("open-*")]:
         segment.unlink()
     for path in directory.glob("corrupt-*"):

@@ -9,7 +9,7 @@ from .mixed import start
 
 
 def test_a_leader_of_go_dqlite(place):
-    """Its transactions are not listed, and both commands say why."""
+    """That leader's transactions are not listed, and both commands say why."""
     leader = start(place, "theirs ours ours")[0].address
     place.lead(leader)
     with closing(db.connect(addresses=leader, database="blocked.db", autocommit=True)) as holder:

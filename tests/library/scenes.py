@@ -30,7 +30,7 @@ class Scene:
 
     def __init__(self, node, stack):
         self.node, self.proxy, self.stack, self.name = node, node.proxy, stack, next(names)
-        # The proxy's threads use it too.
+        # The proxy's threads use this connection too.
         self.other = stack.enter_context(closing(libdqlitepy.connect(node, self.name, autocommit=True, check_same_thread=False)))
         self.other.executescript(SCHEMA)
         self.connect(replay=True)

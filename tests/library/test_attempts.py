@@ -1,6 +1,10 @@
-"""Compares statements that are stopped where they arrive, rolled back alone and started again with plain SQLite.
+"""Tests that attempts do not change the results of statements, by comparing with plain SQLite.
 
-The model is apsw, which has the library's version of SQLite.
+An *attempt* runs a statement on the thread where it arrives (the caller's or the event loop's), which saves the wake-ups of the
+node's thread pool. An attempt has a small budget. If it exceeds the budget or needs the disk, the statement is stopped, rolled
+back without its transaction, and started again on the pool (docs/internals/adr/0009-short-requests-run-on-the-callers-thread.md).
+
+The statements here are built to be stopped halfway. The model is apsw, which has the library's version of SQLite.
 """
 
 import os
@@ -20,8 +24,9 @@ from support.storage import faulty_disk, stored
 from .page_files import checkpoint, forget_pages
 
 ROWS = 400
+# Defines the table s with the numbers from 1 to a limit, to make a statement take many steps.
 NUMBERS = "WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s WHERE i < {})"
-# Exceeds the budget only at the last row, when the others have been changed.
+# A subquery that exceeds an attempt's budget only at the last row of SOME, when the other rows have been changed.
 LATE = f"({NUMBERS.format('iif(id = :key + 3, :steps, 1)')} SELECT count(*) FROM s)"
 SCHEMA = [
     "CREATE TABLE t (id INTEGER PRIMARY KEY, n, filling)",
@@ -38,6 +43,7 @@ SCHEMA = [
     "INSERT INTO place SELECT id, id, id + 1 FROM t",
 ]
 SOME = "id BETWEEN :key AND :key + 3"
+# Each statement with its weight in the random choice. Large values of :steps, :size and :pattern make an attempt fail.
 STATEMENTS = {
     "UPDATE t SET n = n + 1 WHERE id = :key": 6,
     f"UPDATE t SET n = n + {LATE} WHERE {SOME}": 6,
@@ -60,7 +66,7 @@ STATEMENTS = {
     f"UPDATE t SET n = changes() + {LATE} WHERE {SOME}": 2,
     "DELETE FROM child": 2,
     f"SELECT id, n, {LATE} FROM t WHERE {SOME}": 3,
-    # FTS keeps these changes in memory, while the attempts of other statements come and go.
+    # FTS keeps these changes in memory, and must not lose them when the attempt of another statement is rolled back.
     "INSERT INTO doc VALUES (printf('all w%d %.*c', :key % 40, :size, 'x'))": 2,
     "INSERT INTO old VALUES ('all w' || (:key % 40))": 1,
     "INSERT INTO place VALUES (NULL, :key, :key + 2)": 1,
@@ -86,6 +92,7 @@ STATEMENTS = {
 
 
 def outcome(connection, sql, values):
+    """Returns the sorted rows or the error's code, and whether a transaction is open afterwards."""
     try:
         cursor = connection.execute(sql, values)
         rows = cursor if isinstance(cursor, apsw.Cursor) or cursor.description else []
@@ -117,6 +124,7 @@ class Pair:
         assert outcome(self.ours, sql, values) == outcome(self.plain, sql, values), (sql, values)
 
     def step(self, statements=STATEMENTS):
+        """Runs a random statement with random values on both sides."""
         pick = self.dice.choice
         self.run(
             self.dice.choices(list(statements), statements.values())[0],
@@ -127,6 +135,7 @@ class Pair:
         )
 
     def check(self):
+        """Ends any transaction, and compares all tables."""
         self.run("COMMIT")
         self.run("ROLLBACK")
         for table in ("t", "log", "child"):
@@ -161,7 +170,7 @@ def test_a_write_that_is_stopped_after_its_first_row_is_applied_once(pair, befor
     for sql in before.split("; "):
         pair.run(sql)
     pair.run("UPDATE t SET n = n + 1 WHERE id < 50 RETURNING *")
-    # Each text differs, because a statement whose attempts fail gets fewer of them.
+    # Each text differs, because a statement whose attempts fail gets fewer attempts.
     for columns in range(1, 40, 3):
         pair.run(f"INSERT INTO child (n) SELECT -id FROM t WHERE id < 250 RETURNING id{', n' * columns}")
         pair.run("SELECT count(*), last_insert_rowid(), changes(), total_changes() FROM child")
@@ -184,7 +193,7 @@ def test_a_failed_write_changes_nothing_wherever_it_runs(pair, sql):
         CREATE INDEX by_a ON indexed (doc ->> 'a'); CREATE UNIQUE INDEX by_key ON indexed (n);
         BEGIN; INSERT INTO indexed VALUES (1, '{}')"""
     )
-    # A long text gets no attempt.
+    # The padded text exceeds 64 KiB, so it gets no attempt and runs on the pool at once.
     for text in (sql, sql.replace(" ", " " * 70_000, 1)):
         with pytest.raises(db.Error, match=r"cannot store TEXT|malformed JSON"):
             pair.ours.execute(text)
@@ -243,6 +252,7 @@ def test_a_write_beside_a_temporary_table_sees_the_previous_changes(pair):
     pair.check()
 
 
+# Weighted statements like STATEMENTS, for temporary objects.
 TEMPORARY = {
     "CREATE TEMP TABLE own (id INTEGER PRIMARY KEY, n NOT NULL, filling)": 4,
     "CREATE TEMP TABLE copy AS SELECT id, n FROM t WHERE id < 9": 1,
@@ -271,7 +281,7 @@ TEMPORARY = {
 @pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 12))])
 def test_temporary_objects_give_the_results_of_sqlite(pair, seed):
     pair.dice = random.Random(chosen_seed(seed))
-    # A temporary database that has got a file stays on the pool, so each round has a new connection.
+    # Statements get no attempt once the temporary database has a file, so each round has a new connection.
     for _ in range(4):
         for _ in range(60):
             pair.step(TEMPORARY)
@@ -332,12 +342,14 @@ def test_transaction_statements_are_compiled_once(pair):
 
 
 def add(pair, keys):
+    """Increments the rows with these keys on a connection of its own."""
     with closing(pair.connect()) as connection:
         for key in keys:
             connection.execute("UPDATE t SET n = n + 1 WHERE id = ?", (key,))
 
 
 def interrupt(pair, threads):
+    """A fault: interrupts an endless write inside a transaction, and reconnects."""
     pair.ours.execute("BEGIN IMMEDIATE")
     pair.ours.execute("UPDATE t SET n = 0 WHERE id < 9")
     endless = threads.submit(pair.ours.execute, f"{NUMBERS.format(10**15)} INSERT INTO log (n) SELECT i FROM s WHERE i < 3")
@@ -351,6 +363,7 @@ def interrupt(pair, threads):
 
 
 def delete(pair, threads):
+    """A fault: deletes the database under running writers, and creates it anew."""
     writers = [threads.submit(add, pair, range(first, ROWS, 40)) for first in (1, 20)]
     pair.ours.executescript("BEGIN IMMEDIATE; PRAGMA delete_database; COMMIT")
     assert all(writer.exception() is None or "no such table" in str(writer.exception()) for writer in writers)

@@ -77,7 +77,7 @@ def test_a_growing_statement_is_refused_and_spares_its_transaction(capped, name)
     assert capped.execute("SELECT sum(a) FROM t0").fetchall() == [(3,)]
 
 
-# SQLite does not count the depth of what these contain.
+# SQLite does not count the depth of the expressions inside these clauses.
 CLAUSES = [
     "({}, 1)",
     "sum(a) FILTER (WHERE {})",

@@ -44,7 +44,7 @@ ODD = [
     *(decimal.Decimal("1.10"), uuid.UUID(int=7), [1, "it's"], {"a": None}, 1j, datetime.timedelta(1), datetime.time(3, 4)),
     *(datetime.date(2024, 1, 2), datetime.datetime(2024, 1, 2, 3, 4, 5, 6, datetime.timezone.utc)),
 ]
-# Each has a place for one or two further expressions.
+# Each form has places for one or two further expressions.
 FORMS = [
     *("(b-{})", "(-{})", "({}-{})", "({}||{})", "coalesce({},{})", "typeof({})", "({}IS{})", "({}={})", "({}<{})"),
     *("(CASE WHEN{}THEN{}END)", "({}IN({},'?'))", "(/* ? ' */{})", "({}-- it's ?\n)", "('?''?'||{})"),

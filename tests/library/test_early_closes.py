@@ -100,7 +100,7 @@ def test_a_stop_spares_the_pending_changes_that_its_read_stores(tmp_path):
         for number in range(12):
             db.execute("BEGIN")
             db.execute("INSERT INTO doc VALUES (?)", [" ".join(f"w{it}" for it in range(8000))])
-            # A new text gets a usual first part, behind which the node continues unasked.
+            # A new SQL text gets a first part of the usual size, after which the node keeps computing without a request.
             with closing(db.execute(f"SELECT zeroblob(70000) AS {'a' * number}b UNION ALL SELECT 1 FROM doc('w1')")):
                 for _ in range(10 * number):
                     first(other, "SELECT 1")

@@ -185,7 +185,7 @@ def test_no_lock_is_early_behind_a_changed_schema(scene, db):
 @pytest.mark.parametrize("base", [insert("zeroblob(400000)"), "DELETE FROM t"], ids=["many_pages", "shrunken"])
 def test_no_lock_is_early_behind_many_pages_or_a_shrunken_database(scene, db, base):
     scene.plain.executescript(f"PRAGMA auto_vacuum = FULL; VACUUM; {insert('zeroblob(20000)')}")
-    # A small base shows that nothing else keeps this session from an early lock.
+    # Behind a small pending commit the lock is early, which shows that nothing else keeps this session from an early lock.
     with scene.pending():
         db.execute("BEGIN IMMEDIATE")
     db.execute("ROLLBACK")
@@ -343,7 +343,7 @@ def test_a_lost_lease_is_named_although_other_writers_wait(scene, first):
 def test_a_batch_names_its_lost_lease_too(scene):
     with scene.connect().hold_lease(scene.name, seconds=60) as held:
         fenced = scene.stack.enter_context(closing(held.connect()))
-    answer = scene.start(fenced.executemany, insert("NULL"), 10_000 * [()])  # without values, each is a request
+    answer = scene.start(fenced.executemany, insert("NULL"), 10_000 * [()])  # without values, each row is a request
     wait_until(lambda: scene.plain.execute("DELETE FROM t WHERE x = -1") and answer.done(), 30)
     assert isinstance(answer.exception(), errors.LeaseLostError) and values(scene.plain) == []
 
@@ -394,7 +394,7 @@ def test_a_whole_transaction_ends_at_its_timeout(scene, first, words):
 @pytest.mark.parametrize("restriction", [0, 1])
 @pytest.mark.parametrize("is_whole", [True, False])
 def test_a_statement_that_rolls_back_leaves_no_snapshot(scene, db, is_whole, restriction):
-    """SQLite itself keeps one after a write to an R*Tree."""
+    """SQLite itself keeps its snapshot after a write to an R*Tree."""
     if restriction:
         check(lib.dqlitepy_session_restrict(Handle(db._open()), restriction))
     db.execute("CREATE VIRTUAL TABLE r USING rtree(id, a, b)")

@@ -94,7 +94,7 @@ def test_a_search_that_is_stopped_keeps_the_ranking_of_its_table(ours):
     expected = ours.execute("SELECT rowid, bm25(doc, 50.0, 0.1) FROM doc('w7') ORDER BY 2, 1").fetchall()
     for number in range(5):
         ours.executescript("BEGIN; INSERT INTO doc VALUES ('a', 'b'); ROLLBACK")
-        # Each text differs, because a statement whose attempts fail gets fewer of them.
+        # Each text differs, because a statement whose attempts fail gets fewer attempts.
         assert ours.execute(search + ", rowid" * number).fetchall() == expected
 
 

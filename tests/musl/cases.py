@@ -113,7 +113,7 @@ def test_both_programs_mount_one_folder_in_turn(address, tmp_path):
 
 @pytest.mark.needs("fuse")
 def test_run_identifies_files_by_their_birth_time(address, tmp_path):
-    """Without it, a file could pass for an earlier one with its inode, and glibc's records would match none."""
+    """Without the birth time, a file could pass for an earlier one with its inode, and glibc's records would match no file."""
     folder = tmp_path / "data"
     options = "--mount", "--one-instance", "--files", "*", "--databases", folder, "--address", address
     script = 'touch "$0" && sync "$0" && echo stored && exec sleep 600'

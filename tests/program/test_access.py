@@ -31,7 +31,7 @@ UNIT = re.search(
 EARLIER = os.environ.get("DQLITEPY_EARLIER_PROGRAM")
 as_root = pytest.mark.needs("root")
 
-# Each has the variables `keys`, `uri` and `marker`.
+# Each snippet can use the variables `keys`, `uri` and `marker`.
 IN_PYTHON = {
     "open": "db.open('app.db', **keys).execute('SELECT 1')",
     "extension": "db.register_vfs(); c = sqlite3.connect(uri, uri=True); c.execute('PRAGMA user_version')",
@@ -207,7 +207,7 @@ def test_the_functions_of_the_go_shim_stay_open(host, tmp_path):
     ok("recover", "--yes", host.dir)
     restart(host, "shim")
     assert refusal(host.address, STRANGER) == ""
-    # They do not open a directory that has been private.
+    # These starts do not open a directory that has been private.
     restart(host, "serve")
     restart(host, "shim")
     assert PRIVATE in refusal(host.address, STRANGER)

@@ -58,7 +58,7 @@ def test_a_write_after_the_open_segments_were_deleted_survives_with_all_before(t
         try:
             hosts.write()
         except libdqlitepy.Error as error:
-            # The survey in the background has come first.
+            # The node's check in the background has found the fault before the write.
             assert "Do not stop the node" in str(error)
             hosts.wait_for_check()
         hosts.launch()

@@ -14,7 +14,7 @@ from support.harness import Cluster
 from support.network import Namespaces
 from support.program import Server, run, servers, status
 
-# It counts how often it is loaded, in the file beside it.
+# The extension counts its loads in the file LOADS.
 EXTENSION = """
 #include <stdio.h>
 __attribute__((constructor)) static void count(void) { FILE *file = fopen(LOADS, "a"); fputc('x', file); fclose(file); }

@@ -87,7 +87,7 @@ def write(work, mode, size):
         wait_until(lambda: damage.is_recorded(first.dir), what="the manifest")
         for node in cluster.nodes:
             node.kill()
-            # These are empty, and large to copy.
+            # These files hold no data, and are large to copy.
             for path in [*damage.in_order(node.dir, "open-*")[2:], *node.dir.glob("reserve")]:
                 path.unlink()
         return cluster.nodes
@@ -328,7 +328,7 @@ def as_before_0_9(directory):
 
 
 def test_an_earlier_release_may_have_left_no_manifest(trial_of):
-    """It does so on a full disk, and by the commands of its doctor. From the first start on, the rule applies."""
+    """An earlier release leaves none on a full disk, and after its doctor's commands. Only the first start accepts that."""
     trial = trial_of("memory")
     trial.damage({"manifest": "missing"})
     as_before_0_9(trial.dir)

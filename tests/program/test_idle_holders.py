@@ -10,7 +10,7 @@ import pytest
 from support import PROGRAM, start_node, wait_until
 
 EMPTY = "SELECT 'dqlitepy: empty transaction'"
-# The last one becomes idle last, so the others have had their checks when it loses its lock.
+# The last holder becomes idle last, so the leader has checked all the others by the time that holder loses its lock.
 HOLDERS = {
     "undeclared": "SELECT 1",
     "written": f"{EMPTY}; INSERT INTO t VALUES (1)",

@@ -235,7 +235,7 @@ def delete_files(top: Path) -> None:
 @pytest.mark.parametrize("evidence", ["*.stored", "*.end"])
 @pytest.mark.parametrize("lose", [shutil.rmtree, delete_files])
 def test_a_store_that_has_lost_one_database_gives_no_service_without_it(node: Cluster, folder: Folder, lose, evidence) -> None:
-    """A killed backup leaves no note of a history's end, and 0.9 leaves only that."""
+    """A killed backup leaves no note of a history's end, and 0.9 leaves only such notes."""
     add(node, "row")
     for name in ("other.db", "deleted.db"):
         ok("--create", node.list, name, "CREATE TABLE t(a)")

@@ -136,7 +136,7 @@ COMMANDS = [
     "secret secret --rotate add --cluster {shop} --timeout 1",
     "convert plain.db --dir {shop} --address {address}",
 ]
-# These start the shop's node.
+# These commands start the shop's node.
 STARTING = ["serve {shop}", "run --databases shop -- true", "folder list shop", "folder purge shop --yes", "folder export shop"]
 
 
@@ -296,7 +296,7 @@ def test_a_process_refuses_a_stranger_that_comes_later(moment):
         if name != "directory" or moment != "before the first start":
             lines[f"backup-{name}"] = [PROGRAM, "backup", "--follow", *words, f"./backup-{name}"]
             lines[f"shell-{name}"] = [PROGRAM, "--create", *words, "app.db"]
-            if moment != "before the first start":  # It needs the database.
+            if moment != "before the first start":  # `changes` needs an existing database.
                 lines[f"changes-{name}"] = [PROGRAM, "changes", "--initial", *words, "app.db"]
 
     def start():

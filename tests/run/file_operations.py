@@ -43,7 +43,7 @@ def operate(chance, db):
             opened.write(data)
 
     def rename():
-        # test_copies.py has this limit.
+        # A directory with databases is not renamed to *.original. test_copies.py covers that case.
         if new.suffix != ".original" or not any(any_path.rglob("*.db")):
             any_path.rename(new)
 

@@ -1,4 +1,13 @@
-"""`run --files`: files that resemble databases or the files of `run`, hard links, and hosts that are lost at a bad moment."""
+"""Tests that `run --files` keeps the program's ordinary files through the loss of a host, a switch of hosts and a restore.
+
+The cases are the difficult ones: files that resemble databases or the files of `run`, hard links, and a loss at a bad moment.
+
+The *active* host runs the program and stores its changed files in *rounds*; the *waiting* hosts copy them. A *side file* has the
+name of a database's -wal, -shm or -journal file. docs/internals/files.md has the design.
+
+`script` runs Python code as a part of the program. There, `commit()` commits a row, which first makes `run` store the files that
+the program has closed. `tree` describes a folder's files, and `stored` runs SQL on the database that holds them.
+"""
 
 import shutil
 import sqlite3
@@ -16,7 +25,10 @@ from .hosts import execute, need, plain_database, plain_rows
 
 
 def lose(host, code):
-    """Kills `run` directly after the code, and exports into an empty folder. Returns the lost files."""
+    """Runs `code` in the program, kills `run` directly afterwards, and replaces the folder with an export from the cluster.
+
+    Returns the tree of the lost folder, for a comparison with the exported one.
+    """
     done = script(host, f"{code}\nos.kill({host.worker.process.pid}, signal.SIGKILL)", check=False)
     assert "Traceback" not in done.stderr, done.stderr
     host.wait_for_exit()
@@ -28,6 +40,7 @@ def lose(host, code):
 
 
 def start_pair(hosts):
+    """Starts two hosts, and returns the active one and the waiting one."""
     cluster = hosts(2)
     for host in cluster.nodes:
         start(host)
@@ -109,6 +122,7 @@ def test_a_waiting_host_does_not_fetch_a_renamed_file_again(hosts):
     first, other = start_pair(hosts)
     script(first, "Path('a').write_bytes(os.urandom(300_000)); commit()")
     wait_for_tree(other, tree(first.folder))
+    # Damages the stored content, so that fetching the file again would fail.
     stored(first, "UPDATE chunks SET data = zeroblob(length(data))")
     script(first, "os.rename('a', 'b'); commit()")
     wait_for_tree(other, tree(first.folder))
@@ -118,7 +132,7 @@ def test_a_waiting_host_does_not_fetch_a_renamed_file_again(hosts):
 def test_files_follow_their_databases_if_the_host_is_lost_during_a_rename(host):
     code = "os.makedirs('old/in'); Path('old/in/file').write_text('x'); sqlite3.connect('old/a.db').execute('CREATE TABLE t(a)')"
     script(active(start(host, lease="6s")), code)
-    # Keeps this instance between the two commits.
+    # The trigger stops this instance between the rename's two commits: the databases have moved, and the files have not.
     (claims,) = stored(host, "SELECT claims FROM state")
     when = f"new.deleted AND (SELECT claims FROM state) = {claims}"
     stored(host, f"CREATE TRIGGER halt BEFORE INSERT ON entries WHEN {when} BEGIN SELECT RAISE(ABORT, 'halted'); END")
@@ -142,7 +156,7 @@ def test_a_restore_does_not_bring_old_deletions_back(hosts, tmp_path):
     script(active(start(host, "--backup", store)), "sqlite3.connect('idle.db').execute('CREATE TABLE t(a)')")
     host.wait_for_log("stored a full copy of idle.db")
     script(host, "Path('index.lock').touch(); commit(); os.remove('index.lock'); commit()")
-    time.sleep(5)  # The age of the deletion.
+    time.sleep(5)  # Lets the deletion grow old before the next commit.
     script(host, "Path('kept').touch(); commit()")
     host.stop()
     assert sorted(tree(active(start(hosts(1)[1], "--restore-from", store)).folder)) == ["kept"]
@@ -153,6 +167,7 @@ def test_a_waiting_host_reports_a_file_that_it_cannot_write(hosts):
     first, other = start_pair(hosts)
     other.stop()
     script(first, "Path('a').write_text('x'); commit()")
+    # Damages the stored content, so that the waiting host cannot write the file.
     stored(first, "UPDATE chunks SET data = x'00'")
     other.http = free_address()
     start(other, "--http", other.http).ready()
@@ -186,6 +201,7 @@ def test_renaming_a_directory_does_not_read_the_whole_folder(host):
     assert reads() - before < 2000
 
 
+# Step $1 of a workload in which git and rsync make many hard links.
 WORK = """
 export HOME=$PWD USER=me
 [ -d repo ] || { git init -q repo; git config --global user.name me; git config --global user.email me@example.org; }
@@ -275,7 +291,7 @@ def test_a_file_keeps_following_when_a_database_appears_beside_it(hosts, suffix)
     script(first, f"for name in 'changed', 'deleted': Path(name + '.db{suffix}').touch(); commit()")
     changed, deleted = (other.folder / f"{name}.db{suffix}" for name in ("changed", "deleted"))
     wait_until(lambda: changed.exists() and deleted.exists(), 30, "the waiting host has written the files")
-    # Now only its content shows that it is the stored file, as after a boot.
+    # After the touch, only the file's content shows that it is the stored file, as after a boot.
     deleted.touch()
     script(first, "for name in 'changed', 'deleted': sqlite3.connect(name + '.db').execute('CREATE TABLE t(a)')")
     wait_until(lambda: all((other.folder / f"{name}.db").exists() for name in ("changed", "deleted")), 30, "the placeholders")
@@ -295,7 +311,7 @@ def test_a_damaged_file_is_repaired_although_it_resembles_a_side_file(hosts, tmp
     first, other = start_pair(hosts)
     model = plain_database(tmp_path / "model", "uploaded")
     script(first, f"import shutil; shutil.copyfile('{model}', 'copy.db'); commit()")
-    # Only the host that has imported the file keeps it.
+    # Only the host that has imported copy.db keeps the SQLite file. The other host has a placeholder.
     writer, successor = (switch(other), first) if database == "imported" else (first, other)
     script(writer, "Path('copy.db-shm').write_text('own'); commit()")
     wait_until((successor.folder / "copy.db").exists, 30, "the database")
@@ -372,7 +388,8 @@ def test_an_export_keeps_a_half_renamed_directory_together(host, name, local):
     (host.folder / "old/file").write_text("kept")
     script(active(start(host).ready()), "sqlite3.connect('old/a.db').execute('SELECT * FROM t'); commit()")
     host.kill()
-    # These are the states before and after the first of the rename's two commits.
+    # Builds the state of an interrupted rename: before its first commit (`name` is "old") or after it ("new"). `local` is the
+    # directory's name in the folder, or None if the folder is lost.
     host.serve()
     stored(host.ready(), "INSERT INTO moving VALUES ('old', 'new')")
     execute(PROGRAM, host.address, "dqlitepy-run", f"UPDATE databases SET path = '{name}/a.db' WHERE path = 'old/a.db'")

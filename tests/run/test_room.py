@@ -258,7 +258,7 @@ def test_format_1_waits_for_room_to_migrate(host):
         active(host.start("--one-instance", "--lease", "30s", "--files", "*", program=program)).wait_for_log(" .\n")
         kept = store_file(host, "kept", MIB)
         script(host, "commit()")
-        # A node that starts on a full disk still admits small transactions, so this one has to keep running.
+        # A node that starts on a full disk still admits small transactions, so this node has to keep running.
         columns = "ALTER TABLE chunks DROP COLUMN zeros; ALTER TABLE chunks DROP COLUMN version"
         stored(host, f"DROP INDEX versions; {columns}; UPDATE state SET format = 1; PRAGMA incremental_vacuum")
         fill_disk(host, 6 * MIB)

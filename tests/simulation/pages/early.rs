@@ -18,7 +18,7 @@ const CONSTRAINT: i32 = 19;
 
 #[unsafe(no_mangle)]
 extern "C" fn start_early_sessions() {
-    // The other runs leave the lock to the replays.
+    // Only half of the runs have early sessions. The others leave the write lock to the replays.
     for _ in 0..if chance(500) { 1 + up_to(3) } else { 0 } {
         spawn(|| {
             let mut session = Session::new(Arc::default(), "", &Arc::default());
