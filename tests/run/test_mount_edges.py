@@ -530,6 +530,18 @@ def test_an_open_during_a_removal_finds_no_file(hosts, tmp_path):
     assert raised.value.errno == errno.ENOENT
 
 
+def lose_majority(survivor, *others):
+    for host in others:
+        host.kill()
+    wait_until(lambda: survivor.cluster.find_leader() is None, 30, "the loss of the leader")
+
+
+def assert_changes_fail_without_waiting(host):
+    # A call that waited for a leader would lock the directory for 30 s.
+    done = shell(host, "timeout 20 rm app.db || echo $?; timeout 20 mv app.db b || echo $?; touch beside")
+    assert done.stdout.split() == ["1", "1"]
+
+
 @pytest.mark.long
 def test_a_directory_follows_other_hosts_and_stays_usable_without_a_leader(hosts):
     one, two, three = mount_all(hosts(3)).nodes
@@ -549,11 +561,24 @@ def test_a_directory_follows_other_hosts_and_stays_usable_without_a_leader(hosts
     script = f"cd d; mv {one.folder}/d {one.folder}/e; cp a b; ls {one.folder}/e"
     script += f"; rm -r {one.folder}/e; ls; stat --cached=never -c %h ."
     assert shell(two, script).stdout.split() == ["a", "b", "0"]
-    two.kill(), three.kill()
-    wait_until(lambda: (one.folder / "app.db").exists() and one.cluster.find_leader() is None, 30, "the loss of the leader")
-    # A call that waited for a leader would lock the directory for 30 s.
-    done = shell(one, "timeout 20 rm app.db || echo $?; timeout 20 mv app.db b || echo $?; touch beside")
-    assert done.stdout.split() == ["1", "1"]
+    lose_majority(one, two, three)
+    # The first call waits for an election. Before the loss is complete, the read lease could answer it.
+    assert (one.folder / "app.db").exists()
+    assert_changes_fail_without_waiting(one)
+
+
+@pytest.mark.long
+def test_only_the_first_request_for_a_size_waits_for_a_leader(hosts):
+    """`fstat` asks for the size without the catalog, as a lookup does if the read lease ends in the middle of it."""
+    one, two, three = mount_all(hosts(3)).nodes
+    shell(one, f"sqlite3 app.db '{CREATE}'")
+    with ExitStack() as stack:
+        descriptor = os.open(one.folder / "app.db", os.O_PATH)
+        stack.callback(os.close, descriptor)
+        size = os.fstat(descriptor).st_size
+        lose_majority(one, two, three)
+        assert os.fstat(descriptor).st_size == size
+    assert_changes_fail_without_waiting(one)
 
 
 @pytest.mark.long

@@ -301,6 +301,11 @@ impl Direct {
         self.folder.is_cut_off()
     }
 
+    /// Notes that the caller has waited for a leader in vain.
+    pub fn note_cut_off(&self) {
+        self.folder.note_cut_off();
+    }
+
     /// Writes to the log, and to each `run --attach`.
     pub fn warn(&self, message: String) {
         self.folder.alarms.warn(message);

@@ -139,6 +139,11 @@ impl Folder {
         self.is_cut_off.load(Ordering::Acquire)
     }
 
+    /// Keeps further calls from waiting for a leader, until the background work has reached one.
+    pub(crate) fn note_cut_off(&self) {
+        self.is_cut_off.store(true, Ordering::Release);
+    }
+
     /// Returns whether a placeholder is at or below this path.
     pub(crate) fn leads_to_database(&self, path: &str) -> bool {
         let (placed, prefix) = (lock(&self.placed), format!("{path}/"));

@@ -65,7 +65,7 @@ impl Folder {
             Ok(())
         };
         if !self.is_cut_off() && refresh().is_err() {
-            self.is_cut_off.store(true, Ordering::Release);
+            self.note_cut_off();
         }
     }
 }

@@ -8,7 +8,6 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dqlitepy_view::Database;
 use parking_lot::Mutex;
 
 use crate::processes::{Call, ended_children, present_call, requesting_call};
@@ -65,7 +64,7 @@ impl Measured {
             false => it.earlier,
         });
         let mut replica = Replica::open(cluster, database, None).ok()?;
-        let pages = replica.begin(None).ok()?.pages;
+        let pages = replica.measure().ok()?.pages;
         let new = Measurement {
             replica,
             pages,

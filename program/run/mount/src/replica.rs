@@ -40,6 +40,7 @@ pub(crate) struct Cluster {
 /// What the views of one database share.
 pub(crate) struct Shared {
     pub(crate) name: String,
+    folder: Arc<Direct>,
     probe: Mutex<Pager>,
     /// The last state that `probe` has seen, and when it first did.
     seen: Mutex<(Snapshot, SystemTime)>,
@@ -69,6 +70,7 @@ impl Cluster {
         }
         let shared = Arc::new(Shared {
             name: name.to_owned(),
+            folder: Arc::clone(&self.folder),
             probe: Mutex::new(Pager::open(&self.node, name, "").map_err(failure)?),
             seen: Mutex::new((Snapshot { version: 0, pages: 1 }, SystemTime::now())),
             has_exclusive_view: AtomicBool::new(false),
@@ -83,14 +85,22 @@ impl Shared {
     /// Brings `seen` up to date, if the cluster answers.
     pub(crate) fn probe(&self) {
         let pager = self.probe.lock();
-        let now = pager
-            .lock(PagerLock::Read, Duration::ZERO)
-            .map_err(failure)
-            .and_then(|()| describe(&pager));
+        let now = self.lock_for_size(&pager).and_then(|()| describe(&pager));
         let _ = pager.lock(PagerLock::None, Duration::ZERO);
         if let Some(now) = now.ok().filter(|now| *now != self.seen().0) {
             *self.seen.lock() = (now, SystemTime::now());
         }
+    }
+
+    /// Takes the snapshot from which a `stat` gets its size. A `stat` succeeds without a leader, but only the first may wait for one.
+    fn lock_for_size(&self, pager: &Pager) -> Result<()> {
+        let locked = pager.lock(PagerLock::Read, Duration::ZERO);
+        if let Err(error) = &locked
+            && matches!(error.kind(), ErrorKind::NoLeader | ErrorKind::Timeout)
+        {
+            self.folder.note_cut_off();
+        }
+        locked.map_err(failure)
     }
 
     pub(crate) fn seen(&self) -> (Snapshot, SystemTime) {
@@ -150,6 +160,11 @@ impl Replica {
             lock_wait: Duration::ZERO,
             foreign: None,
         })
+    }
+
+    /// Takes the snapshot that a `stat` keeps for its thread's next open.
+    pub(crate) fn measure(&mut self) -> Result<Snapshot> {
+        self.take_snapshot(|replica| replica.shared.lock_for_size(&replica.pager))
     }
 
     fn is_excluded(&self) -> bool {
