@@ -152,12 +152,10 @@ def measure(systems: dict[str, System], case: Case, given: argparse.Namespace) -
 
 def start(stack: ExitStack, folder: Path, programs: dict[str, Path], kinds: list[str]) -> Iterator[tuple[str, System]]:
     for kind in kinds:
-        if kind in MODES:
-            yield from ((MODES[kind] + build, Library(stack, folder, program, kind)) for build, program in programs.items())
-        elif kind in ("open", "packed"):
-            yield SYSTEMS[kind], Library(stack, folder, programs[""], kind)
-        else:
+        if kind in ("sqlite", "postgres"):
             yield SYSTEMS[kind], (Sqlite if kind == "sqlite" else Postgres)(stack, folder, programs[""])
+        else:
+            yield from ((SYSTEMS[kind] + build, Library(stack, folder, program, kind)) for build, program in programs.items())
 
 
 def measure_all(builds: Path, folder: Path, given: argparse.Namespace) -> Results:
