@@ -35,8 +35,7 @@ def bold_passages(page):
 
 def test_bold_type_marks_only_a_few_dangers():
     pages = [page for part in ("concepts", "using", "operating", "reference") for page in (ROOT / "docs" / part).glob("*.md")]
-    # The performance page uses bold type for its findings.
-    bold = {page: found for page in pages if page.name != "performance.md" and (found := bold_passages(page))}
+    bold = {page: found for page in pages if (found := bold_passages(page))}
     assert 0 < sum(map(len, bold.values())) <= 30, {page.name: len(found) for page, found in bold.items()}
     listed = {(DANGERS.parent / link).resolve() for link in re.findall(r"\]\(([^)#]+)", PAGE)}
     assert [page.name for page in bold if page not in listed] == []
