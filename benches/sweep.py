@@ -48,6 +48,19 @@ TARGETS = {
     "ext-beyond-cache-join": 10,
 }
 TARGETS_OF_ONE_NODE = {"by-key": 1.4, "after-fts": 6}
+# The rows of the performance page: two common cases, and the worst of each kind.
+WORST = {
+    "by-key": "Python: a read by key",
+    "insert-commit": "Python: an INSERT and its commit",
+    "loop-insert": "Python: single INSERTs in a transaction",
+    "after-fts": "the same after a write to FTS",
+    "savepoints": "the same with a savepoint for each",
+    "c-loop-insert": "C: single INSERTs in a transaction",
+    "c-read-in-transaction": "C: reads by key under the write lock",
+    "node-executemany": "dqlitepy: `executemany`",
+    "node-blob-read": "dqlitepy: a read of a blob of 100 KB",
+    "http-by-key": "HTTP: a read by key",
+}
 
 
 def build(folder: str, package: str) -> None:
@@ -109,7 +122,11 @@ def compare(systems: list[System], name: str, given: argparse.Namespace) -> Iter
     _, size, unit, _ = CASES[name]
     small = measure(systems, name, size // 10, given) if size >= 10 and not given.perf else {}
     full = measure(systems, name, size, given)
-    cells = [name, f"{size:,} x {unit}", f"{float(format(full['plain'].seconds * 1e6, '.3g')):,g}"]
+    cells = [
+        WORST[name] if given.worst else name,
+        f"{size:,} x {unit}",
+        f"{float(format(full['plain'].seconds * 1e6, '.3g')):,g}",
+    ]
     for side in given.sides:
         ratio = full[side].seconds / full["plain"].seconds
         growth = f"{ratio * small['plain'].seconds / small[side].seconds:.1f}" if small else ""
@@ -149,7 +166,9 @@ def sweep(names: list[str], folder: str, given: argparse.Namespace) -> int:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("names", nargs="*", default=["*"], help="cases, or patterns such as 'blob*'")
+    choice = parser.add_mutually_exclusive_group()
+    choice.add_argument("names", nargs="*", default=["*"], help="cases, or patterns such as 'blob*'")
+    choice.add_argument("--worst", action="store_true", help="only the cases of the performance page, in words")
     parser.add_argument("--list", action="store_true")
     parser.add_argument("--sides", nargs="+", choices=list(HEADINGS), default=list(HEADINGS))
     parser.add_argument("--rounds", type=int, default=5)
@@ -161,6 +180,8 @@ def main() -> int:
     if unknown := [pattern for pattern in given.names if not fnmatch.filter(CASES, pattern)]:
         parser.error(f"no case matches {unknown[0]}. --list prints all")
     names = [name for name in CASES if any(fnmatch.fnmatch(name, pattern) for pattern in given.names)]
+    if given.worst:
+        names = list(WORST)
     if given.list:
         print(*names, sep="\n")
         return 0
