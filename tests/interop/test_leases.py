@@ -5,8 +5,6 @@ from ctypes import c_uint64
 
 import libdqlitepy as db
 import pytest
-from alembic import command
-from alembic.config import Config
 from libdqlitepy._library import Handle, check, lib
 from sqlalchemy import create_engine
 from sqlalchemy.dialects import registry
@@ -37,6 +35,10 @@ def test_its_leader_is_never_trusted(place, tmp_path, address):
 
 
 def test_alembic_migrates_without_a_lease(place, tmp_path):
+    # peer-test collects this file in a system without Alembic, and leaves this case out there.
+    from alembic import command
+    from alembic.config import Config
+
     start(place, "theirs", voters=1)
     config = Config(tmp_path / "alembic.ini")
     command.init(config, str(tmp_path / "migrations"))
