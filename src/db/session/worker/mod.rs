@@ -146,7 +146,7 @@ fn attempt(
     let mut node = Node::new(connection, start.requests, deadline);
     let answer = View::current(&mut node, start.database, start.known, session.place)
         .and_then(|view| view.query(start.reader, sql, &request, session.settings.column_info));
-    let (requests, parsed) = (node.requests, node.parsed);
+    let (requests, parsed, cluster) = (node.requests, node.parsed, node.cluster);
     let (is_out_of_credit, failure) = (node.is_out_of_credit, node.failure);
     let took = began.elapsed();
     // The node logs a slow statement, and refuses a result above the session's limit.
@@ -163,7 +163,7 @@ fn attempt(
         return failure.filter(Failed::ends_connection).map_or(Ok(false), Err);
     };
     session.metrics().add(Count::WorkerReads, 1);
-    report::count(session.connector(), answer.statement, answer.rows, took);
+    report::count(session.connector(), cluster, answer.statement, answer.rows, took);
     let taken = receiver.take_stored(answer.body);
     taken
         .map(|()| true)

@@ -31,6 +31,8 @@ struct Unsent {
 
 struct Report {
     node: String,
+    /// The short id of the cluster whose data the statements have read.
+    cluster: u64,
     tls: Option<Arc<Tls>>,
     lines: BTreeMap<u64, (Masked, Totals)>,
     dropped: Totals,
@@ -40,12 +42,14 @@ static UNSENT: PerProcess<Mutex<Unsent>> = PerProcess::new();
 /// Is held while reports are sent, so that an exit waits for those of the thread.
 static SENDING: PerProcess<Mutex<()>> = PerProcess::new();
 
-pub(super) fn count(connector: &Connector, statement: Masked, rows: u64, took: Duration) {
+pub(super) fn count(connector: &Connector, cluster: u64, statement: Masked, rows: u64, took: Duration) {
     let Some(node) = connector.shared_node() else { return };
     let unsent = &mut *UNSENT.get().lock();
-    let at = unsent.reports.iter().position(|it| it.node == node).unwrap_or_else(|| {
+    let is_for_node = |it: &Report| it.node == node && it.cluster == cluster;
+    let at = unsent.reports.iter().position(is_for_node).unwrap_or_else(|| {
         unsent.reports.push(Report {
             node: node.to_owned(),
+            cluster,
             tls: connector.tls().cloned(),
             lines: BTreeMap::new(),
             dropped: Totals::default(),
@@ -105,6 +109,8 @@ impl Report {
         lines.extend([0; 8]);
         let address = Address::parse_peer(&self.node, "address").ok()?;
         let mut conn = Conn::new(Stream::connect_as_worker(&address, self.tls.as_deref(), deadline).ok()?);
+        // Another project's node may have taken the address since the reads.
+        (conn.cluster(0, deadline).ok()? == self.cluster && conn.is_ours).then_some(())?;
         conn.call(&Request::Report { lines: &lines }, deadline).ok().map(drop)
     }
 }

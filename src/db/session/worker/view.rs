@@ -17,7 +17,7 @@ use crate::pages::{self, Field, HEADER_SIZE, PAGE_SIZE, Page};
 use crate::wire::{Request, Response};
 
 /// After this time a session asks for the version even if nothing was applied. Shared memory does not show that the node has closed
-/// the session's database, or has found its own copy to be wrong.
+/// the session's database.
 const LONGEST_TRUST: Duration = Duration::from_secs(1);
 
 /// The session's connection, for a limited number of requests.
@@ -26,6 +26,8 @@ pub(super) struct Node<'a> {
     allowed: u32,
     deadline: Instant,
     pub(super) requests: u32,
+    /// The short id of the node's cluster, or 0 if the node knows none.
+    pub(super) cluster: u64,
     /// The number of pages from which SQLite has parsed the schema.
     pub(super) parsed: u32,
     pub(super) is_out_of_credit: bool,
@@ -39,6 +41,7 @@ impl<'a> Node<'a> {
             allowed,
             deadline,
             requests: 0,
+            cluster: 0,
             parsed: 0,
             is_out_of_credit: false,
             failure: None,
@@ -66,8 +69,10 @@ impl<'a> Node<'a> {
         let is_comparable = (self.connection.worker().lineage)
             .is_some_and(|(lineage, at)| lineage == known.position.lineage && at.elapsed() < LONGEST_TRUST);
         let conn = self.connection.conn().ok()?;
-        let watched = shared_state::watch(conn, self.deadline);
-        watched.map_err(|broken| self.failure = Some(not_run(&broken))).ok()?;
+        // A new cluster may have got its id after the session has connected. The session asks again only together with VERSION.
+        let cluster = shared_state::watch(conn, self.deadline)
+            .and_then(|()| conn.cluster((!is_comparable).into(), self.deadline));
+        self.cluster = cluster.map_err(|broken| self.failure = Some(not_run(&broken))).ok()?;
         let applied = conn.published(match place {
             Place::Leader => Published::Current,
             Place::Copy => Published::Applied,
