@@ -163,6 +163,11 @@ extern "C" fn glue_publisher_withdraw(publisher: &Publisher) {
 }
 
 #[unsafe(no_mangle)]
+extern "C" fn glue_publisher_disown(publisher: &Publisher) {
+    or_default(|| publisher.segment.state().disown());
+}
+
+#[unsafe(no_mangle)]
 extern "C" fn glue_publisher_publish(publisher: &Publisher, applied: u64, valid_until: u64, current_at: u64) {
     or_default(|| publisher.segment.state().publish(applied, valid_until, current_at));
 }

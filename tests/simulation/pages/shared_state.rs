@@ -18,6 +18,11 @@ extern "C" fn glue_publisher_withdraw(state: &SharedState) {
 }
 
 #[unsafe(no_mangle)]
+extern "C" fn glue_publisher_disown(state: &SharedState) {
+    state.disown();
+}
+
+#[unsafe(no_mangle)]
 extern "C" fn glue_publisher_publish(state: &SharedState, applied: u64, valid_until: u64, current_at: u64) {
     state.publish(applied, valid_until, current_at);
 }

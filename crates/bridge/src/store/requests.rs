@@ -69,6 +69,12 @@ extern "C" fn glue_store_is_sound(storage: &Storage) -> bool {
     or_default(|| storage.store.is_sound())
 }
 
+/// False: pages that a client has read at this log index may have come from a wrong copy.
+#[unsafe(no_mangle)]
+extern "C" fn glue_store_vouches_for(storage: &Storage, index: u64) -> bool {
+    or_default(|| storage.store.vouches_for(index))
+}
+
 /// Starts to record the database's changes, and for any client but a worker also its earlier states. False: there is no such database.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_open_history(storage: &Storage, name: Text, is_worker: bool, record: &mut RawRecord) -> bool {

@@ -56,6 +56,11 @@ impl SharedState {
             .store(if valid_until > 0 { applied } else { UNKNOWN }, SeqCst);
     }
 
+    /// Tells the readers to send a request, whatever they have cached. Call it in place of `publish`.
+    pub fn disown(&self) {
+        self.publish(UNKNOWN, 0, 0);
+    }
+
     /// Returns an applied index that includes every write that was acknowledged before the time `since`.
     pub fn applied_since(&self, since: u64) -> Option<u64> {
         match self.look(since) {
@@ -70,7 +75,10 @@ impl SharedState {
         match self.index.load(SeqCst) {
             _ if self.owner.load(SeqCst) & THREAD_ID == 0 => Seen::Unknown,
             CHANGING => Seen::Changing,
-            _ => Seen::Current(self.applied.load(SeqCst)),
+            _ => match self.applied.load(SeqCst) {
+                UNKNOWN => Seen::Unknown,
+                applied => Seen::Current(applied),
+            },
         }
     }
 

@@ -123,6 +123,8 @@ pub struct Store {
     /// The log index that this node must apply before reads resume, or 0 if there is none. It is set when a repair installs a
     /// copy of the databases that is newer than the last applied log entry.
     serves_from: AtomicU64,
+    /// The log index that was applied when a repair last replaced the databases, or 0.
+    replaced_at: AtomicU64,
 }
 
 impl Store {
@@ -159,6 +161,7 @@ impl Store {
             reserved_growth: AtomicU64::new(0),
             is_unsound: AtomicBool::new(false),
             serves_from: AtomicU64::new(0),
+            replaced_at: AtomicU64::new(0),
         }))
     }
 
@@ -172,6 +175,12 @@ impl Store {
     /// * A repair has replaced them with a copy that is newer than this node's last applied log entry.
     pub fn is_sound(&self) -> bool {
         !self.is_unsound.load(Relaxed) && self.serves_from.load(Relaxed) == 0
+    }
+
+    /// Returns true if a client may keep the pages that it has read at log index `index`. A repair changes pages without a log
+    /// entry, so an index up to the repair's can name either the wrong pages or the right ones.
+    pub fn vouches_for(&self, index: u64) -> bool {
+        self.is_sound() && index > self.replaced_at.load(Relaxed)
     }
 
     fn new_id(&self) -> u64 {

@@ -190,6 +190,7 @@ impl Store {
         }
         self.outdate_snapshot();
         self.owe_snapshots();
+        self.replaced_at.store(catalog.applied.0, Relaxed);
         let is_ahead = index > catalog.applied.0;
         self.serves_from.store(if is_ahead { index } else { 0 }, Relaxed);
         self.is_unsound.store(false, Relaxed);
