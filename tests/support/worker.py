@@ -196,9 +196,13 @@ class Process:
 
     def sqlite_start(self):
         """Lets the extension start the node. The node's handle attaches to it."""
+        self.sqlite_attach()
+        self.start()
+
+    def sqlite_attach(self):
+        """Lets the extension use this process's node, which must be shared if it already runs."""
         self.marker.update(address=self.config["address"], dir=self.config["dir"])
         self.sqlite_query("PRAGMA schema_version")
-        self.start()
 
     def sqlite_beside(self, dir, **settings):
         """Makes this process a client of the extension, without a node."""

@@ -1,6 +1,8 @@
 """The SELECTs that a worker answers in its own process. tests/library/test_both_ways.py compares them with the node's."""
 
 import json
+import os
+import signal
 import subprocess
 import sys
 from contextlib import closing, suppress
@@ -262,6 +264,25 @@ def test_statements_counts_the_reads_of_idle_and_of_ended_workers(host):
     assert "secret" not in str(host.lines())
     assert "extension" not in host.command("sessions")
     assert host.node(COUNTED_READS) >= 60
+
+
+def test_a_worker_does_not_report_to_another_cluster_at_its_nodes_address(origin, host, tmp_path):
+    sql = "SELECT n AS private FROM t"
+    # The worker stops before its thread sends the report, a second after the read.
+    host.worker.send(f"counted(lambda: one({sql!r})), os.kill(os.getpid(), signal.SIGSTOP)")
+    wait_until(lambda: ") T " in Path(f"/proc/{host.worker.pid}/stat").read_text(), 30)
+    host.worker.pause()  # waits for its other threads
+    host.node.kill()
+    wait_until(lambda: not Path(f"/proc/{host.node.pid}").exists(), 30, "the address is free")
+    stranger = origin.fork()
+    stranger(f"c = db.open('app', dir={str(tmp_path / 'other')!r}, address={host.address!r}); one('SELECT 1 AS other')")
+    os.kill(host.worker.pid, signal.SIGCONT)
+    assert host.worker.receive()[0] == [1, 1, 0]
+    # The library's exit handler sends the report, or waits for the thread that is sending it.
+    host.worker.send("import ctypes; ctypes.CDLL(None).exit(0)")
+    wait_until(host.worker.has_ended, 30)
+    assert "SELECT ? AS other" in host.lines()
+    assert sql not in host.lines()
 
 
 def test_the_node_logs_a_statement_that_is_slow_by_its_threshold(origin, tmp_path):
