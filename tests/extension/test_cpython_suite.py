@@ -1,6 +1,5 @@
 """Runs CPython's own tests of sqlite3 on replicated databases, with that module and ours. As a program, this is the runner."""
 
-import importlib.util
 import inspect
 import itertools
 import os
@@ -52,10 +51,9 @@ EXCLUDED_FOR_OURS = {
 SUITE = "test.test_sqlite3"
 
 
+@pytest.mark.needs("Python's test suite")
 @pytest.mark.parametrize("module", ["standard", "ours"])
 def test_cpythons_suite_passes(tmp_path, module):
-    if not (importlib.util.find_spec("test") and importlib.util.find_spec(SUITE)):
-        pytest.skip("this Python lacks its test package; Debian has it in libpython3-testsuite")
     command = [sys.executable, __file__, support.free_address(), module]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=900)
     print(done.stdout)

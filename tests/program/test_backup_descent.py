@@ -11,7 +11,7 @@ import pytest
 from stores import Folder, Follower, fails, listed, ok, query_backup, rfc3339, sql, write_and_wait
 from support import wait_until
 from support.harness import Cluster
-from support.program import run, servers, status
+from support.program import is_temp_volatile, run, servers, status
 from wrong_clock import DAY, WrongClock
 
 pytestmark = pytest.mark.usefixtures("isolated")
@@ -150,4 +150,5 @@ def test_options_without_effect_and_risky_stores_give_warnings(node: Cluster, fo
     fill(node, "old", "app.db")
     assert run("backup", node.list, folder.name).stderr == ""
     assert "without --time" in run("restore", node.list, folder.name, "--missing-rows", "t", "--yes").stderr
-    assert "is in the data directory" in run("backup", node.list, node[1].dir).stderr
+    # The program gives one warning about a store's place, and that of a volatile file system comes first.
+    assert "is in the data directory" in run("backup", node.list, node[1].dir).stderr or is_temp_volatile()

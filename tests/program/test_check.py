@@ -12,7 +12,7 @@ import pytest
 from notes_service import ok
 from support import PROGRAM, free_address, host_and_port, wait_until
 from support.harness import Cluster
-from support.program import Server, run, servers, status
+from support.program import Server, own_warnings, run, servers, status
 
 DAY, USER = 86400, 65533
 AUTHORITY = """[ca]
@@ -221,7 +221,7 @@ def test_a_certificate_fails_in_its_last_week_or_tenth(tmp_path):
         if not server.alive:
             serve(server)
         found = json.loads(ok("status", "--json", server.dir))
-        [text] = found["faults"] + found["warnings"]
+        [text] = found["faults"] + own_warnings(found["warnings"])
         assert f"the certificate of {server.address} expires" in text
         return found["healthy"]
 

@@ -245,7 +245,8 @@ def test_a_file_of_another_user_is_a_fault_only_if_it_is_the_nodes(tmp_path):
 
 
 @pytest.mark.needs("mounts")
-def test_tmpfs_is_a_warning_and_a_read_only_disk_a_fault(tmp_path):
+def test_tmpfs_is_a_warning_and_a_read_only_disk_a_fault(tmp_path, monkeypatch):
+    monkeypatch.setattr("support.program.own_warnings", list)
     (disk := tmp_path / "disk").mkdir()
     subprocess.run(["mount", "-t", "tmpfs", "none", disk], check=True)
     with Hosts(tmp_path, 1) as hosts:

@@ -243,7 +243,8 @@ def test_members_on_loopback_keep_their_roles(tmp_path):
 
 @pytest.mark.needs("mounts")
 @pytest.mark.parametrize("kind", ["tmpfs", "overlay"])
-def test_data_and_stores_that_will_not_last_get_a_warning(tmp_path, kind):
+def test_data_and_stores_that_will_not_last_get_a_warning(tmp_path, kind, monkeypatch):
+    monkeypatch.setattr("support.program.own_warnings", list)
     layers, disk = tmp_path / "layers", tmp_path / "disk"
     for folder in layers, disk:
         folder.mkdir()

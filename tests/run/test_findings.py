@@ -7,6 +7,7 @@ import sys
 import pytest
 from libdqlitepy import Node
 from support import LIBRARY, PROGRAM, free_address
+from support.program import own_warnings
 
 from .hosts import execute
 from .recipes import wait_slowly
@@ -32,7 +33,8 @@ def wait_for_status(host, code, *words):
 
     def shown():
         done = check()
-        return done.returncode == code and all(word in done.stderr for word in words) and done.stdout + done.stderr
+        is_meant = done.returncode == code and all(word in done.stderr for word in words)
+        return is_meant and done.stdout + "\n".join(own_warnings(done.stderr.splitlines()))
 
     return wait_slowly(shown, 20, check)
 

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import functools
 import json
 import os
 import signal
 import subprocess
+import tempfile
 from pathlib import Path
 from typing import Any
 
@@ -15,14 +17,25 @@ from .settling import Targets
 from .waiting import BUSY, wait_until
 
 
+@functools.cache
+def is_temp_volatile() -> bool:
+    """Returns true if the tests' folders are on tmpfs, as in Debian 13, or on a container's own file system."""
+    kind = subprocess.check_output(["stat", "-f", "-c", "%T", tempfile.gettempdir()], text=True)
+    return kind.strip() in ("tmpfs", "ramfs", "overlayfs")
+
+
+def own_warnings(lines: list[str]) -> list[str]:
+    """Leaves out the warning that every node and store rightly gets in a volatile temporary folder."""
+    return [line for line in lines if not ("is on tmpfs or a container's" in line and is_temp_volatile())]
+
+
 def run(*arguments: object, stdin: str | bytes = "", timeout: float = 30) -> subprocess.CompletedProcess[str]:
     """Runs the program to its end."""
     data = stdin if isinstance(stdin, bytes) else stdin.encode()
     command = [str(PROGRAM), *map(str, arguments)]
     done = subprocess.run(command, input=data, capture_output=True, timeout=timeout * BUSY, check=False)
-    return subprocess.CompletedProcess(
-        command, done.returncode, done.stdout.decode(errors="surrogateescape"), done.stderr.decode(errors="replace")
-    )
+    errors = "".join(own_warnings(done.stderr.decode(errors="replace").splitlines(keepends=True)))
+    return subprocess.CompletedProcess(command, done.returncode, done.stdout.decode(errors="surrogateescape"), errors)
 
 
 class Server(Node):
@@ -107,7 +120,8 @@ def status(cluster: Cluster) -> Any:
     """Returns what `dqlitepy status` says."""
     done = run("status", "--json", "--timeout", "5", cluster.list)
     assert done.returncode in (0, 3), done.stderr
-    return json.loads(done.stdout)
+    found = json.loads(done.stdout)
+    return found | {"warnings": own_warnings(found["warnings"])}
 
 
 def all_vote(cluster: Cluster) -> bool:

@@ -3,6 +3,7 @@
 import functools
 import os
 import shutil
+import sys
 from contextvars import ContextVar
 from pathlib import Path
 
@@ -36,6 +37,7 @@ PROBES = {
     "lz4": ["lz4", "--version"],
     "node": ["node", "-e", "0"],
     "php": ["php", "-r", "new PDO('sqlite::memory:'); new SQLite3(':memory:'); json_decode('1');"],
+    "Python's test suite": [sys.executable, "-c", "import test.test_sqlite3"],
     "registries": ["true"],  # a test that downloads a package reports its own failure
     "ruby": ["ruby", "-rsqlite3", "-e", "SQLite3::Database.new(':memory:')"],
     "ruby-fiddle": ["ruby", "-rfiddle", "-rjson", "-e", "0"],
