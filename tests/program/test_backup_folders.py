@@ -18,12 +18,13 @@ def test_root_gives_its_files_to_the_owner_of_the_store(node, folder):
 
 
 def test_a_file_that_blocks_is_reported_and_the_backup_continues(node, folder):
-    (folder.root / "v1").mkdir()
-    os.mkfifo(folder.root / "v1/.lease.json")
+    owners = folder.root / "notes/owners.json"
+    owners.parent.mkdir()
+    os.mkfifo(owners)
     with Follower(node, folder) as follower:
         wait_until(lambda: "did not answer within 30 s" in follower.log.read_text(), 60, "the report")
         # The next attempt may already wait for the pipe.
-        pipe = (folder.root / "v1/.lease.json").rename("pipe")
+        pipe = owners.rename("pipe")
         os.close(os.open(pipe, os.O_RDWR))
         write_and_wait(node, folder, 1, "CREATE TABLE t(a)")
         follower.stop()
