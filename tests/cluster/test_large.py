@@ -85,8 +85,8 @@ def two_with_data(cluster, compressed):
     # Little log behind a snapshot.
     made = cluster(3, options=dict(OPTIONS, snapshot_compression=int(compressed), snapshot_params=[KEPT, KEPT, 0]))
     first, second, _ = made.nodes
-    for reply in [first.begin(), second.begin()]:
-        reply.ok(60)
+    first.start()
+    second.start()
     fill(first.open_db())
     leader = made.leader().open_db()
     await_snapshot(leader, 1)
