@@ -14,6 +14,7 @@ import signal
 import subprocess
 import sys
 import time
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -425,6 +426,28 @@ def test_a_failover_leaves_no_copy_and_deleted_files_leave_no_room(hosts):
     model = Model(hosts(3), 1)
     model.round("host", model.unsynced_write())
     model.check_room()
+
+
+def test_a_close_stores_the_rest_of_a_file_from_before_the_programs_restart(hosts):
+    """Each `close` makes one cut. So a count of cuts that began anew would reach the count at the files' creation."""
+    model = Model(hosts(1), 1)
+    folder, names = model.active.folder, [f"upload{number}" for number in range(20)]
+    for number in range(6):
+        (folder / "anchor").write_text(str(number))
+        execute("sync", folder / "anchor")
+    for name in names:
+        (folder / name).touch()
+    model.recover("program")
+    with connect(model.cluster) as db, ExitStack() as stack:
+        uploads = {name: stack.enter_context(open(folder / name, "wb", buffering=0)) for name in names}
+        for file in uploads.values():
+            file.write(b"half")
+        os.fsync(file.fileno())
+        for name, file in uploads.items():
+            file.write(b"rest")
+            file.close()
+            size = "SELECT size FROM state JOIN entries ON id <= head AND deleted IS NULL WHERE path = ?"
+            assert db.execute(size, (name.encode(),)).fetchall() == [(8,)], name
 
 
 @pytest.mark.long

@@ -67,7 +67,8 @@ ALWAYS_IN_CI = (
     "tests/extension/test_module_transactions.py",
     "tests/extension/test_old_pages.py",
     "tests/library/test_early_closes.py",
-    # A race that no model meets reliably.
+    # Races that no model meets reliably.
+    "tests/run/test_ordered_model.py::test_a_close_stores_the_rest_of_a_file",
     "tests/run/test_mount_edges.py::test_an_open_during_another_hosts_removal",
     "tests/library/test_commit_order.py",
     # The counts of wake-ups, round trips, bytes and log entries.

@@ -21,7 +21,6 @@ use crate::follow::mirror::{Copies, follow, rescue, update};
 use crate::local::replica::Replica;
 use crate::ordering::busy::{ORDERED, WATCHED};
 use crate::ordering::gate::{Gate, INACTIVE};
-use crate::ordering::order::Edited;
 use crate::ordering::recorder::Recorder;
 use crate::ordering::turns::{Flow, Turns};
 use crate::publish::active::Active;
@@ -184,7 +183,7 @@ impl Files {
     pub fn wait(&self) -> Result<()> {
         self.halt();
         self.gate.order.set_flow(Flow::Off);
-        *lock(&self.gate.order.edited) = Edited::default();
+        lock(&self.gate.order.edited).forget_files();
         lock(&self.gate.order.busy).end();
         let interrupt = lock(&self.replica).session.get_interrupt_handle();
         self.work(vec![interrupt], follow)

@@ -39,8 +39,15 @@ pub(crate) struct Edited {
     pub(crate) synced: HashSet<FileId>,
     /// None if the whole file has to be compared.
     pub(crate) trails: HashMap<FileId, Option<Trail>>,
-    /// How many cuts have begun.
+    /// How many cuts have begun. It never falls, because the mount compares it with the count at a file's creation.
     pub(crate) cuts: u64,
+}
+
+impl Edited {
+    pub(crate) fn forget_files(&mut self) {
+        self.synced.clear();
+        self.trails.clear();
+    }
 }
 
 #[derive(Default)]
