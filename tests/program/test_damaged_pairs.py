@@ -244,7 +244,8 @@ def test_some_pairs(trial_of, mode, size, count):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("part", range(6))
+# The cases mostly wait, so each part gets its own worker although they share a fixture.
+@pytest.mark.parametrize("part", [pytest.param(it, marks=pytest.mark.xdist_group(f"pairs{it}")) for it in range(6)])
 @pytest.mark.parametrize(("mode", "size"), [*((mode, 1) for mode in MODES), ("memory", 3), ("packed", 3)])
 def test_every_pair(trial_of, mode, size, part):
     trial = trial_of(mode, size)
@@ -265,6 +266,15 @@ def test_a_lone_node_refuses_a_log_whose_end_is_lost_with_the_evidence(trial_of,
         trial.damage(case | {trial.last_segment: "missing"})
         assert run("extract", trial.dir, tmp_path / f"out{number}").returncode == 1
         assert not trial.check_lone()
+
+
+def test_a_cut_member_list_is_no_change_of_address(trial_of):
+    trial = trial_of("packed", 3)
+    for end in "", "  Address: 127":
+        trial.damage({"cluster.yaml.copy": "missing"})
+        own = re.search(r"ID: \d+\n", (trial.dir / "info.yaml").read_text())[0]
+        (trial.dir / "cluster.yaml").write_text(f"- {own}{end}")
+        assert trial.check_member()
 
 
 @pytest.mark.parametrize("other", ["cluster-id.copy", ".probe"])

@@ -89,6 +89,14 @@ pub(crate) fn load_cluster(dir: &Path) -> Vec<Entry> {
     }
 }
 
+/// Returns the member in cluster.yaml if there is only one. A list that is cut off before its first role can lack a part of the
+/// address, so it gives None.
+pub(crate) fn load_only_member(dir: &Path) -> Option<Entry> {
+    let text = read_checked(dir, CLUSTER).ok()??;
+    let [only] = <[Entry; 1]>::try_from(parse(&text).ok()?).ok()?;
+    text.contains("Role:").then_some(only)
+}
+
 /// The content of the file `join`, which exists while a node waits to become a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Join {

@@ -27,10 +27,7 @@ pub(crate) fn former(config: &Config, me: &Entry, known: Option<&Entry>) -> Opti
         return Some(known.clone());
     }
     // info.yaml is written before the log, and cluster.yaml after it: a change that was interrupted is made again.
-    match files::load_cluster(&config.dir).as_slice() {
-        [only] => Some(only).filter(moved).cloned(),
-        _ => None,
-    }
+    files::load_only_member(&config.dir).filter(|only| moved(&only))
 }
 
 /// Decides how to start a node whose address has changed. Returns None if the node has no log and no membership to update; a
