@@ -126,6 +126,10 @@ impl Model {
         *self.sites[site].address.cluster.lock().unwrap() = id;
         self.production.extend((site == PRODUCTION).then_some(id));
         self.leftover_note.take_if(|_| site == PRODUCTION);
+        // Only a member reads the note in its data directory. A backup that outlives its cluster is a separate process.
+        if let Some((_, job)) = &self.sites[site].follower {
+            job.claimant().restored_at = None;
+        }
     }
 
     /// Gives a database a new value, or deletes it.
