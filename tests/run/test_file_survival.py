@@ -129,6 +129,20 @@ def test_a_waiting_host_does_not_fetch_a_renamed_file_again(hosts):
 
 
 @pytest.mark.long
+def test_a_slow_waiting_host_keeps_no_deleted_file_in_a_renamed_directory(hosts):
+    first, other = start_pair(hosts)
+    files = "for name in 'kept', 'gone', 'edited', 'in/gone': Path('old', name).write_text(name)"
+    script(first, f"os.makedirs('old/in'); sqlite3.connect('old/a.db').execute('CREATE TABLE t(a)')\n{files}\ncommit()")
+    wait_for_tree(other, tree(first.folder))
+    # The download of the large file keeps the waiting host busy while its folder moves the directory.
+    changes = "Path('large').write_bytes(os.urandom(30_000_000)); Path('old/edited').write_text('new'); commit()"
+    removals = "os.remove('old/edited'); os.remove('old/gone'); os.remove('old/in/gone'); os.rmdir('old/in')"
+    script(first, f"{changes}; {removals}; os.rename('old', 'new'); commit()")
+    wait_for_tree(other, tree(first.folder))
+    assert "new/kept" not in set_aside(other)
+
+
+@pytest.mark.long
 def test_files_follow_their_databases_if_the_host_is_lost_during_a_rename(host):
     code = "os.makedirs('old/in'); Path('old/in/file').write_text('x'); sqlite3.connect('old/a.db').execute('CREATE TABLE t(a)')"
     script(active(start(host, lease="6s")), code)

@@ -1,6 +1,7 @@
 //! Keeps the folder of a waiting host equal to the stored files, so that a takeover has almost nothing to do.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -61,6 +62,9 @@ pub(crate) fn follow(replica: &mut Replica) {
             }
         }
         merge(&mut suspects, sift(replica));
+        if failures == 0 {
+            set_strays_aside(replica, &suspects);
+        }
         // The notes of changes that are neither stored nor undone have to stay.
         if failures == 0 && (replica.index.is_finished || !replica.index.is_intact) {
             replica.advance_checkpoints();
@@ -71,6 +75,22 @@ pub(crate) fn follow(replica: &mut Replica) {
         }
     }
     merge(&mut replica.watcher.changed, suspects);
+}
+
+/// Sets the files aside that have escaped their removal, because the folder had already moved their directory with its databases.
+fn set_strays_aside(replica: &mut Replica, suspects: &Paths) {
+    let missed = std::mem::take(&mut replica.missed);
+    if missed.is_empty() || replica.index.is_intact {
+        return;
+    }
+    let mut placing = Placing::new(replica, Standing::Follows);
+    for path in suspects.keys().rev() {
+        let is_missed = matches!(placing.replica.find(path), Ok(Some((_, found))) if missed.contains(&found.ino()));
+        if is_missed && placing.replica.index.get(path).is_none() {
+            // After a failure the path stays a suspect until the next takeover.
+            let _ = placing.remove(path);
+        }
+    }
 }
 
 /// Takes the paths with events, and returns those that differ from the index. Most events come from this host's own writes.

@@ -63,6 +63,9 @@ impl<'a> Placing<'a> {
     pub(super) fn place(&mut self, path: &Path, entry: Entry, beginning: &[u8]) -> Attempt<()> {
         let place = self.directory(parent(path))?.place(path);
         let (found, sibling) = (place.status()?, self.sibling(path, &entry));
+        if found.is_none() && !entry.is_directory() {
+            self.note_missing(path);
+        }
         let likeness = match &found {
             Some(found) if self.replica.holds(path, &place, found, &entry)? => Likeness::Equal,
             _ => {
@@ -175,9 +178,16 @@ impl<'a> Placing<'a> {
                 }
                 self.evict(path, &place, &found, fate)?;
             }
+        } else {
+            self.note_missing(path);
         }
         self.replica.index.set(path, None);
         Ok(())
+    }
+
+    fn note_missing(&mut self, path: &Path) {
+        let known = self.replica.index.get(path);
+        self.replica.missed.extend(known.map(|it| it.inode));
     }
 
     /// Returns true if a directory holds a stored file, a database, a volume or a file of a node.

@@ -60,6 +60,8 @@ pub(crate) struct Replica {
     pub(crate) watcher: Watcher,
     /// The files with SQLite's header that the last round has found ordinary. The index learns that only at its end.
     pub(crate) rejected: BTreeSet<PathBuf>,
+    /// The inodes of indexed files that were not at their paths when a stored change replaced or removed them.
+    pub(crate) missed: BTreeSet<u64>,
     /// All stored entries were compared with the index since the start, at which the options may have changed.
     pub(crate) is_complete: bool,
     /// The database had format 2 when its changes were last applied.
@@ -99,6 +101,7 @@ impl Replica {
             index,
             watcher,
             rejected: BTreeSet::new(),
+            missed: BTreeSet::new(),
             root: Directory(root),
             root_path: rule.root.clone(),
             gate,
