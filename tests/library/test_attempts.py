@@ -7,6 +7,7 @@ back without its transaction, and started again on the pool (docs/internals/adr/
 The statements here are built to be stopped halfway. The model is apsw, which has the library's version of SQLite.
 """
 
+import itertools
 import os
 import random
 from concurrent.futures import ThreadPoolExecutor, wait
@@ -20,10 +21,12 @@ from support.harness import Cluster
 from support.seeds import chosen_seed
 from support.sql_threads import by_pool
 from support.storage import faulty_disk, stored
+from support.waiting import BUSY
 
 from .page_files import checkpoint, forget_pages
 
 ROWS = 400
+STEPS = itertools.count()
 # Defines the table s with the numbers from 1 to a limit, to make a statement take many steps.
 NUMBERS = "WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s WHERE i < {})"
 # A subquery that exceeds an attempt's budget only at the last row of SOME, when the other rows have been changed.
@@ -126,8 +129,10 @@ class Pair:
     def step(self, statements=STATEMENTS):
         """Runs a random statement with random values on both sides."""
         pick = self.dice.choice
+        (sql,) = self.dice.choices(list(statements), statements.values())
         self.run(
-            self.dice.choices(list(statements), statements.values())[0],
+            # An outdated DROP from a cache makes FTS write early, so SQLite's own total_changes() would depend on its cache.
+            sql.replace("DROP", f"DROP /* {next(STEPS)} */"),
             key=self.dice.randrange(ROWS),
             steps=pick([1, 1, 2000]),
             size=pick([10, 10, 9000, 70_000]),
@@ -161,8 +166,10 @@ def test_writes_that_start_again_give_the_results_of_sqlite(tmp_path, address, m
 
 @pytest.fixture
 def pair(tmp_path, address):
-    with db.Node(address, tmp_path) as node, closing(Pair(lambda: db.connect(node, "test.db", autocommit=True), None)) as pair:
-        yield pair
+    with db.Node(address, tmp_path) as node:
+        # One deadline covers a whole script.
+        with closing(Pair(lambda: db.connect(node, "test.db", autocommit=True, timeout=30 * BUSY), None)) as pair:
+            yield pair
 
 
 @pytest.mark.parametrize("before", ["SELECT 1", "BEGIN", "BEGIN; DELETE FROM t WHERE id = 1; SAVEPOINT s"])
