@@ -235,6 +235,15 @@ def test_handles_that_come_and_go_leave_one_thread(worker, origin, place):
     wait_until(lambda: origin("[len(os.listdir(f'/proc/self/{it}')) for it in ('task', 'fd')]") == [2, descriptors + 1])
 
 
+def test_a_child_uses_a_node_whose_cluster_has_formed_after_its_start(origin, tmp_path):
+    addresses = [free_address(), free_address()]
+    parents = [origin.fork() for _ in addresses]
+    for parent, address in zip(parents, addresses, strict=True):
+        parent(f"node = db.Node({address!r}, {str(tmp_path / address)!r}, cluster={addresses}, shared=True); node.start()")
+    parents[0]("db.connect(node, autocommit=True).execute('CREATE TABLE t (a)').close()")
+    assert parents[0].fork()("db.connect(node).execute('SELECT count(*) FROM t').fetchone()[0]") == 0
+
+
 def test_a_takeover_does_not_begin_with_an_empty_directory(worker, place):
     first, second = worker(), worker()
     first.pause()
