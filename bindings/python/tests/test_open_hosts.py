@@ -466,7 +466,10 @@ def test_a_recovered_survivor_yields_to_no_lone_node(make_hosts):
 def test_one_of_two_hosts_continues_when_the_other_leaves(make_hosts, workers, how):
     hosts = make_hosts(2)
     keys = {"shared": workers != "unshared"}
-    form(hosts, **keys)
+    # An unshared node's `open` would wait for the other founder.
+    hosts[0].start(hosts, **keys, bootstrap="force")
+    hosts[1].start(hosts, **keys)
+    wait_for_votes(hosts)
     # The leader leaves, then a follower, and then the leader again, just after the other's return.
     for value, (leaving, staying) in enumerate([hosts, hosts, hosts[::-1]]):
         if workers in ("together", "runner first"):
