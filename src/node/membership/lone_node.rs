@@ -251,8 +251,11 @@ fn place(list: &[String], address: &str) -> usize {
 /// Returns true if `other` comes before `me`. If their lists disagree, as when each host lists itself first, the addresses decide.
 fn precedes(other: &str, me: &str, listed: &[String], client: &Client) -> bool {
     let is_first_in = |list: &[String]| place(list, other) < place(list, me);
-    let status = Address::parse_peer(other, "address").and_then(|it| client.status(&it));
-    let theirs = status.ok().and_then(|it| it.setup).unwrap_or_default().cluster;
+    // A host that no longer answers may just have yielded to this one. The next look decides.
+    let Ok(status) = Address::parse_peer(other, "address").and_then(|it| client.status(&it)) else {
+        return false;
+    };
+    let theirs = status.setup.unwrap_or_default().cluster;
     if theirs.iter().any(|it| it == me) && is_first_in(&theirs) != is_first_in(listed) {
         return other < me;
     }
