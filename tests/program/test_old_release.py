@@ -68,7 +68,8 @@ def three(tmp_path, address):
 
 
 def sql(listed, text):
-    done = run("--create", listed, "app.db", text)
+    # After a restart without one member, the election can take longer than the shell waits by default.
+    done = run("--create", "--timeout", "30", listed, "app.db", text)
     assert done.returncode == 0, done.stderr
     return done.stdout.strip()
 
