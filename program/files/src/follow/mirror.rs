@@ -30,6 +30,8 @@ pub(crate) fn follow(replica: &mut Replica) {
     let gate = Arc::clone(&replica.gate);
     let (mut failures, mut writer, mut suspects) = (0_u32, None, Paths::new());
     let mut first_attempt = Instant::now();
+    // Since a takeover has noted these inodes, the program's files may have got them.
+    replica.missed.clear();
     while replica.proceed().is_ok() {
         if failures == 0 {
             first_attempt = Instant::now();
@@ -80,7 +82,7 @@ pub(crate) fn follow(replica: &mut Replica) {
 /// Sets the files aside that have escaped their removal, because the folder had already moved their directory with its databases.
 fn set_strays_aside(replica: &mut Replica, suspects: &Paths) {
     let missed = std::mem::take(&mut replica.missed);
-    if missed.is_empty() || replica.index.is_intact {
+    if missed.is_empty() {
         return;
     }
     let mut placing = Placing::new(replica, Standing::Follows);

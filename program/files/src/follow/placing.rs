@@ -185,9 +185,12 @@ impl<'a> Placing<'a> {
         Ok(())
     }
 
+    /// The last active host notes nothing, because it keeps the files that an operator has renamed.
     fn note_missing(&mut self, path: &Path) {
-        let known = self.replica.index.get(path);
-        self.replica.missed.extend(known.map(|it| it.inode));
+        if matches!(self.standing, Standing::Follows | Standing::Replaced) {
+            let known = self.replica.index.get(path);
+            self.replica.missed.extend(known.map(|it| it.inode));
+        }
     }
 
     /// Returns true if a directory holds a stored file, a database, a volume or a file of a node.
