@@ -11,12 +11,13 @@ enum { ARGUMENTS = 6 };
 long real_system_call(long number, const long *arguments)
 {
 	static long (*_Atomic real)(long, ...);
-	if (real == NULL) {
-		long (*found)(long, ...) = NULL;
+	/* GCC would compile a call through the atomic variable itself as a plain read. */
+	long (*found)(long, ...) = real;
+	if (found == NULL) {
 		*(void **)&found = dlsym(RTLD_NEXT, "syscall");
 		real = found;
 	}
-	return real(number, arguments[0], arguments[1], arguments[2], arguments[3], arguments[4], arguments[5]);
+	return found(number, arguments[0], arguments[1], arguments[2], arguments[3], arguments[4], arguments[5]);
 }
 
 long syscall(long sysno, ...)
