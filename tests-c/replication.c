@@ -188,13 +188,24 @@ static void insert_many(int count)
 		CHECK_OK(insert());
 }
 
-/* The first node leads. */
+static int has_loop(void *nothing)
+{
+	(void)nothing;
+	return first_loop != 0;
+}
+
+/* The first node leads. Unless it is forced, it founds the cluster after the others' loops have begun, and `first_loop` is a follower's. */
 static void begin(void)
 {
 	struct statfs fs;
 	if (statfs(test_dir(), &fs) != 0 || (fs.f_type != EXT4_SUPER_MAGIC && fs.f_type != XFS_SUPER_MAGIC))
 		check_skip("the file system of %s has no asynchronous writes", test_dir());
-	start_cluster();
+	list_members();
+	CHECK_OK(dqlitepy_node_create_with_cluster(1, addresses[0], path_in_test_dir("node1"), members, &nodes[0]));
+	CHECK_OK(dqlitepy_node_set_option(nodes[0], "bootstrap", "force"));
+	CHECK_OK(dqlitepy_node_start(nodes[0]));
+	WAIT_UNTIL(20, has_loop, NULL);
+	start_members(1);
 	CHECK_OK(dqlitepy_node_open_db(nodes[0], "test.db"));
 	CHECK_EXEC(nodes[0], "CREATE TABLE t(a)");
 	is_caller = true;
