@@ -1,12 +1,13 @@
-"""The clients on a member's host drop their cached pages when that member replaces its databases."""
+"""The clients on a member's host neither keep nor commit the pages of that member's wrong copy."""
 
 from contextlib import closing, contextmanager
+from functools import partial
 
 import pytest
 from support import wait_until
 from support.harness import SLOW_TIMERS
 from support.metrics import metric_values
-from support.sharing import Interpreter
+from support.sharing import Interpreter, Raised
 from support.storage import faulty_disk, fill, stored
 
 from .page_files import OFTEN, ROW, falsify, fill_and_save
@@ -115,7 +116,6 @@ def test_the_extension_stores_the_right_row_after_a_repair(tmp_path):
         assert row_after_an_update(writer, follower.cluster) == RIGHT
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="docs/reference/dangers.md")
 def test_the_extension_drops_a_wrong_row_during_a_repair(tmp_path):
     with differing(tmp_path, has_faulty_disk=True) as (follower, third), closing(Interpreter()) as origin:
         writer = writer_with_wrong_row(origin, follower)
@@ -124,3 +124,28 @@ def test_the_extension_drops_a_wrong_row_during_a_repair(tmp_path):
         third.start()
         follower.wait_for_log("repairing its databases from")
         assert (row_in(writer), row_after_an_update(writer, follower.cluster)) == (RIGHT, RIGHT)
+
+
+@pytest.mark.parametrize("begin", ["", "BEGIN IMMEDIATE;", "BEGIN; SELECT count(*) FROM t;"])
+@pytest.mark.parametrize("change", ["", "PRAGMA user_version = 1000"])
+def test_the_extension_stores_no_wrong_row_before_a_repair(tmp_path, begin, change):
+    with differing(tmp_path) as (follower, _), closing(Interpreter()) as origin, closing(follower.cluster.connect()) as leader:
+        writer = writer_with_wrong_row(origin, follower)
+        leader.executescript(change)
+        script = f"{begin} UPDATE t SET round = 1 WHERE id = 700; {'COMMIT' if begin else ''}"
+        if "SELECT" in begin:
+            # The program has read wrong rows, so its transaction must begin again.
+            with pytest.raises(Raised, match="locked"):
+                writer(f"c.executescript({script!r})")
+            writer("c.rollback()")
+        writer(f"c.executescript({script!r})")
+        assert leader.execute(READ.replace("AS start", ", round")).fetchall() == [(RIGHT, 1)]
+
+
+def test_the_extension_fetches_no_wrong_page_under_the_lock(tmp_path):
+    with differing(tmp_path) as (follower, _), closing(Interpreter()) as origin:
+        # This reader shows that the follower serves its copy.
+        cache_wrong_row(partial(row_in, extension_beside(origin, follower)))
+        writer = extension_beside(origin, follower)
+        writer("c.execute('BEGIN IMMEDIATE').close()")
+        assert row_in(writer) == RIGHT

@@ -22,8 +22,9 @@ pub struct State {
     pub position: Position,
     /// A Raft log index. The database has not changed between this index and `position`.
     last_change: u64,
-    /// Counts the resets of the cache. The cache is reset when the cluster's id or a node's `Position::lineage` changes. Log
-    /// indexes from different epochs are not comparable, because they may refer to different Raft logs.
+    /// Counts the resets of the cache. The cache is reset when the cluster's id or a node's `Position::lineage` changes, and when
+    /// two nodes' checksums differ. Log indexes from different epochs are not comparable, because they may refer to different Raft
+    /// logs or to a wrong copy.
     epoch: u64,
 }
 
@@ -109,7 +110,16 @@ impl Cache {
     pub fn learn(&mut self, asked: &State, source: Source, update: &Update<'_>) -> State {
         let (now, known) = (update.position, self.state);
         let lineage = std::mem::replace(&mut self.lineages[source as usize], now.lineage);
-        if lineage != now.lineage || known.position.cluster != now.cluster {
+        let is_same_state = known.has_content_of(&known.back_at(update));
+        let is_contradicted = asked.position.contradicts(update.earlier_checksum)
+            || (is_same_state && known.position.contradicts(now.checksum));
+        if is_contradicted || lineage != now.lineage || known.position.cluster != now.cluster {
+            let is_compared = is_same_state || (asked.epoch == known.epoch && update.changed.is_some());
+            // The two nodes' pages may share the cache only after a comparison has found both copies equal.
+            if is_contradicted || !is_compared {
+                self.lineages = [0; 2];
+                self.lineages[source as usize] = now.lineage;
+            }
             self.clear();
             self.state = State {
                 position: now,
@@ -221,6 +231,8 @@ impl Cache {
 
 #[cfg(test)]
 mod tests {
+    use dqlitepy_random::{Random, chosen_seed};
+
     use super::*;
 
     fn update(lineage: u64, index: u64, last_change: u64, changed: Option<&[[u8; 8]]>) -> Update<'_> {
@@ -229,6 +241,7 @@ mod tests {
             index,
             term: 1,
             cluster: 1,
+            checksum: 0,
         };
         Update {
             position,
@@ -236,7 +249,58 @@ mod tests {
             changed,
             pages: &[],
             pending: (&[], &[]),
+            earlier_checksum: 0,
         }
+    }
+
+    /// The answer of a node whose checksum at each log index is that index plus `error`. Each entry changes page 2.
+    fn answer(source: Source, error: u64, asked: &State, index: u64, finds_state: bool) -> Update<'static> {
+        const CHANGED: &[[u8; 8]] = &[2_u64.to_le_bytes()];
+        let since = Some(asked.position.index).filter(|since| finds_state && (1..=index).contains(since));
+        let changed = since.map(|since| &CHANGED[..usize::from(since < index)]);
+        let mut update = update(source as u64 + 1, index, index, changed);
+        update.position.checksum = index + error;
+        update.earlier_checksum = since.map_or(0, |since| since + error);
+        update
+    }
+
+    /// Threads ask both nodes, and get their answers in any order. Page 1 holds the error of the copy from which it was read.
+    /// Returns how often the cache had that page.
+    fn run_threads(own_error: u8, random: &mut Random) -> usize {
+        let (mut cache, mut index, mut hits) = (Cache::default(), 1, 0);
+        let mut threads = [State::default(); 4];
+        for _ in 0..200 {
+            index += random.below(3) / 2;
+            let asked = &mut threads[random.index(4)];
+            let (source, error) = [(Source::Leader, 0), (Source::OwnCopy, own_error)][random.index(2)];
+            let update = answer(source, u64::from(error) << 32, asked, index, random.below(8) != 0);
+            let state = cache.learn(asked, source, &update);
+            let copy = (state.position.checksum >> 32) as u8;
+            assert_eq!(copy, error, "the state names the other copy");
+            match cache.get(1, &state) {
+                Some(page) => {
+                    assert_eq!(page[0], error, "a page of the other copy");
+                    hits += 1;
+                }
+                None => assert!(cache.put(1, &[[copy; PAGE_SIZE]], &state)),
+            }
+            *asked = state;
+        }
+        hits
+    }
+
+    #[test]
+    fn the_pages_of_a_wrong_copy_never_serve_the_leaders_state() {
+        let mut random = Random::new(chosen_seed(1));
+        for _ in 0..100 {
+            run_threads(1, &mut random);
+        }
+    }
+
+    #[test]
+    fn equal_copies_share_the_cache() {
+        let mut random = Random::new(chosen_seed(2));
+        assert!((0..20).map(|_| run_threads(0, &mut random)).sum::<usize>() > 20 * 150);
     }
 
     fn filled(lineage: u64) -> (Cache, State) {

@@ -224,6 +224,7 @@ impl<Session: Transport> PagedSession<Session> {
                 term,
                 first: first.into(),
                 count: count.into(),
+                checksum: position.checksum,
             };
             match session
                 .conn()?

@@ -177,7 +177,8 @@ impl<Database: Shared> Snapshot<Database> {
             if keeps("late_grant") {
                 state = state.back_at(update);
             }
-            granted = update.changed.is_some_and(<[_]>::is_empty).then_some(state);
+            let is_unchanged = update.changed.is_some_and(<[_]>::is_empty);
+            granted = (is_unchanged && !known.position.contradicts(update.earlier_checksum)).then_some(state);
         };
         self.session
             .lock(known.position, wait, kind, &mut learn, database.deadline())?;

@@ -85,6 +85,12 @@ extern "C" fn glue_store_open_history(storage: &Storage, name: Text, is_worker: 
     })
 }
 
+/// The database's checksum at an applied log index; 0: unknown.
+#[unsafe(no_mangle)]
+extern "C" fn glue_store_version_checksum(storage: &Storage, name: Text, index: u64) -> u64 {
+    or_default(|| storage.store.version_checksum(name.bytes(), index).unwrap_or(0))
+}
+
 /// Writes the answer to VERSION into GLUE_LARGEST_VERSION bytes, and returns its size; 0: error.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_describe(

@@ -46,9 +46,17 @@ pub struct Position {
     pub lineage: u64,
     pub index: u64,
     pub term: u64,
+    /// The checksum of the database on the node that issued this position. 0 if that node has sent none, or lacks the database.
+    pub checksum: u64,
 }
 
 impl Position {
+    /// Returns true if another `checksum` for the same state shows that one of the two nodes has a wrong copy.
+    #[inline]
+    pub fn contradicts(&self, checksum: u64) -> bool {
+        self.checksum != checksum && self.checksum != 0 && checksum != 0
+    }
+
     /// Encodes this log position as `[self.lineage, index, term]` for a request. `cluster` is the cluster id of the receiving
     /// node. A position from another cluster gets term 0, so that it cannot match an unrelated log entry with the same index and
     /// term.

@@ -308,6 +308,16 @@ impl Store {
         Some(head.len() + listed + sent * PAGE_SIZE)
     }
 
+    /// Returns the database's checksum as of the applied log index `index`. Returns None if the history lacks that version.
+    pub fn version_checksum(&self, name: &[u8], index: u64) -> Option<u64> {
+        let catalog = self.catalog.lock();
+        let record = catalog.history.get(name).filter(|it| it.oldest <= index)?;
+        if index < record.last_change() {
+            return record.earlier_checksum(index);
+        }
+        Some(catalog.databases.get(name)?.inner.lock().state.checksum())
+    }
+
     /// Returns the response to a FETCH request: `count` pages from page `first` on, as of log index `index`. The store must still
     /// hold the database's version at that index. Returns None if the database is unknown, or if those pages were not kept.
     pub fn fetch(&self, name: &[u8], index: u64, first: u32, count: u32) -> Option<Answer> {

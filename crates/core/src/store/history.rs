@@ -106,6 +106,11 @@ impl Record {
             .unwrap_or(self.oldest)
     }
 
+    /// Returns the checksum of an earlier version, if that was kept. `index` must be at least `self.oldest`.
+    pub(super) fn earlier_checksum(&self, index: u64) -> Option<u64> {
+        self.steps_after(index).next().map(|step| step.before.root.sum)
+    }
+
     pub(super) fn keeps_versions(&self) -> bool {
         self.noted.is_none()
     }

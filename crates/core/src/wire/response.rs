@@ -237,6 +237,8 @@ pub struct Update<'a> {
     pub pages: &'a [Page],
     /// After LOCK_BEHIND: the numbers and contents of the pages that uncommitted transactions have written since `position`.
     pub pending: (&'a [[u8; 8]], &'a [Page]),
+    /// The node's own checksum for the position that the client sent, or 0 if the node cannot tell.
+    pub earlier_checksum: u64,
 }
 
 fn pending<'a>(from: &mut Cursor<'a>) -> Result<(&'a [[u8; 8]], &'a [Page]), Malformed> {
@@ -251,7 +253,7 @@ fn pending<'a>(from: &mut Cursor<'a>) -> Result<(&'a [[u8; 8]], &'a [Page]), Mal
 }
 
 fn update<'a>(from: &mut Cursor<'a>) -> Result<Update<'a>, Malformed> {
-    let position = Position {
+    let mut position = Position {
         lineage: from.u64("lineage")?,
         index: from.u64("index")?,
         term: from.u64("term")?,
@@ -260,15 +262,17 @@ fn update<'a>(from: &mut Cursor<'a>) -> Result<Update<'a>, Malformed> {
     let last_change = from.u64("last change")?;
     let (count, sent) = (from.u64("number of changed pages")?, from.u64("number of pages")?);
     let changed = (count != UNKNOWN).then(|| from.bytes(count.saturating_mul(8), "page numbers"));
+    let changed = changed.transpose()?.map(|words| words.as_chunks().0);
+    let pages = from.bytes(sent.saturating_mul(PAGE_SIZE as u64), "pages")?;
+    let pending = pending(from)?;
+    position.checksum = from.u64("checksum").unwrap_or(0);
     Ok(Update {
         position,
         last_change,
-        changed: changed.transpose()?.map(|words| words.as_chunks().0),
-        pages: from
-            .bytes(sent.saturating_mul(PAGE_SIZE as u64), "pages")?
-            .as_chunks()
-            .0,
-        pending: pending(from)?,
+        changed,
+        pages: pages.as_chunks().0,
+        pending,
+        earlier_checksum: from.u64("earlier checksum").unwrap_or(0),
     })
 }
 

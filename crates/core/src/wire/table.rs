@@ -206,7 +206,8 @@ requests! {
     210 VERSION, schemas 0..=0 else 1005, served by any, sent by client
         => Version { lineage: u64 as Word, index: u64 as Word, term: u64 as Word };
     211 FETCH, schemas 0..=0 else 1005, served by any, sent by client
-        => Fetch { lineage: u64 as Word, index: u64 as Word, term: u64 as Word, first: u64 as Word, count: u64 as Word };
+        => Fetch { lineage: u64 as Word, index: u64 as Word, term: u64 as Word, first: u64 as Word, count: u64 as Word,
+            checksum: u64 as OptionalWord };
     212 LOCK, schemas 0..=0 else 1005, served by leader, sent by client
         => Lock { lineage: u64 as Word, index: u64 as Word, term: u64 as Word, wait_ms: u64 as Word, waited_ms: u64 as Word,
             flags: u64 as OptionalWord };

@@ -178,6 +178,7 @@ impl<'a, 'b> View<'a, 'b> {
             term: 0,
             first: number.into(),
             count: count.into(),
+            checksum: 0,
         };
         let was_kept = self.node.ask(&request, |answer| match answer {
             Response::Pages { numbers, bytes } if numbers.len() == count as usize => {

@@ -15,9 +15,9 @@ pub(super) type Check = Box<dyn FnMut(&Store) -> Result<()>>;
 pub(super) struct Holders {
     pub(super) views: Vec<Check>,
     backups: [Backup; NAMES.len()],
-    /// For each database, the version that the simulated SQLite extension last read: the id of the database's change history, and
-    /// the log index.
-    versions: [(u64, u64); NAMES.len()],
+    /// For each database, the version that the simulated SQLite extension last read: the id of the database's change history,
+    /// the log index, and the checksum.
+    versions: [(u64, u64, u64); NAMES.len()],
 }
 
 #[derive(Default)]
@@ -172,10 +172,16 @@ impl Member {
         let (store, name) = (&self.store, NAMES[database]);
         let is_worker = database == 0;
         let (lineage, oldest) = store.open_history_for(name, !is_worker).unwrap();
-        let (known, since) = std::mem::replace(&mut self.holders.versions[database], (lineage, self.applied));
+        let checksum = store.version_checksum(name, self.applied).unwrap();
+        let version = (lineage, self.applied, checksum);
+        let (known, since, known_checksum) = std::mem::replace(&mut self.holders.versions[database], version);
         let (then, now) = (&log.at(since).after[database], &log.at(self.applied).after[database]);
         if known != lineage || since < oldest {
             return;
+        }
+        match store.version_checksum(name, since) {
+            Some(earlier) => assert!(earlier == known_checksum || known_checksum == 0, "an earlier checksum"),
+            None => assert!(is_worker),
         }
         let first = 1 + below(then.len());
         let fetch = store.fetch(name, since, first as u32, (then.len() + 1 - first).min(64) as u32);
