@@ -68,11 +68,11 @@ def check(cluster):
     return program.run("status", "--check", cluster.list)
 
 
-def falsify(node):
-    """Changes a row in the snapshots of a member, which then lack checksums like those of 0.2."""
+def falsify(node, right=ROW):
+    """Capitalizes a row, or other text, in the snapshots of a member, which then lack checksums like those of 0.2."""
     node.kill()
     for path in node.snapshots():
-        path.write_bytes(path.read_bytes().replace(ROW, ROW.upper()))
+        path.write_bytes(path.read_bytes().replace(right, right.upper()))
         meta = path.with_suffix(".meta")
         # The node may have been killed while it removed an old snapshot.
         if meta.exists():

@@ -18,7 +18,7 @@ REPAIRED = "its databases were made equal"
 
 
 @contextmanager
-def differing(work, has_faulty_disk=False):
+def differing(work, has_faulty_disk=False, right=ROW):
     """Yields a follower with a wrong row, and a stopped member without which no majority contradicts that follower."""
     variables = faulty_disk(work) if has_faulty_disk else {}
     # An election would add a log entry, which makes every client ask again.
@@ -33,7 +33,7 @@ def differing(work, has_faulty_disk=False):
         follower.options["shared"] = 1
         if has_faulty_disk:
             follower.variables["DQLITEPY_STORAGE"] = "file"
-        falsify(follower)
+        falsify(follower, right)
         # The members compare their checksums for the last change. A restart forgets those before the member's snapshot.
         with closing(cluster.connect("other.db")) as connection:
             connection.execute("CREATE TABLE o(a)")
@@ -41,9 +41,9 @@ def differing(work, has_faulty_disk=False):
         yield follower, third
 
 
-def extension_beside(origin, node, read_mode="linearizable"):
+def extension_beside(origin, node, read_mode="linearizable", name="test.db"):
     """Returns a process whose connection `c` uses the SQLite extension on the node's host."""
-    uri = f"file:test.db?vfs=dqlitepy&cluster={node.cluster.list}&local_node={node.address}&read_mode={read_mode}"
+    uri = f"file:{name}?vfs=dqlitepy&cluster={node.cluster.list}&local_node={node.address}&read_mode={read_mode}"
     process = origin.fork()
     process(f"import sqlite3; db.register_vfs(); c = sqlite3.connect({uri!r}, uri=True, isolation_level=None)")
     return process
@@ -149,3 +149,16 @@ def test_the_extension_fetches_no_wrong_page_under_the_lock(tmp_path):
         writer = extension_beside(origin, follower)
         writer("c.execute('BEGIN IMMEDIATE').close()")
         assert row_in(writer) == RIGHT
+
+
+def test_the_extension_stores_no_database_that_only_the_follower_has(tmp_path):
+    with differing(tmp_path, right=b"test.db") as (follower, _), closing(Interpreter()) as origin:
+        writer = extension_beside(origin, follower, name="TEST.DB")
+        writer("c.executescript('BEGIN IMMEDIATE; ROLLBACK')")
+        # With a later log index, the follower's answer is the newest that the cache has.
+        with closing(follower.cluster.connect("other.db")) as connection:
+            connection.execute("INSERT INTO o VALUES (1)")
+        wait_until(lambda: writer("c.execute('SELECT name FROM sqlite_schema').fetchall()"), 30)
+        writer("c.execute('VACUUM').close()")
+        with closing(follower.cluster.connect("TEST.DB")) as connection:
+            assert connection.execute("SELECT name FROM sqlite_schema").fetchall() == []

@@ -46,7 +46,7 @@ pub struct Position {
     pub lineage: u64,
     pub index: u64,
     pub term: u64,
-    /// The checksum of the database on the node that issued this position. 0 if that node has sent none, or lacks the database.
+    /// The checksum of the database on the node that issued this position. 0 if that node has sent none.
     pub checksum: u64,
 }
 

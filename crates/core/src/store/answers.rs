@@ -315,7 +315,7 @@ impl Store {
         if index < record.last_change() {
             return record.earlier_checksum(index);
         }
-        Some(catalog.databases.get(name)?.inner.lock().state.checksum())
+        Some(catalog.databases.get(name)?.inner.lock().state.version_checksum())
     }
 
     /// Returns the response to a FETCH request: `count` pages from page `first` on, as of log index `index`. The store must still

@@ -370,6 +370,7 @@ impl Store {
             cost: pages + nodes / 2,
             slots: if self.is_in_files() { replaced + nodes } else { 0 },
             time: Instant::now(),
+            checksum: inner.state.version_checksum(),
             before,
         }
     }

@@ -64,6 +64,11 @@ impl State {
         if self.exists { self.tree.root.sum } else { 0 }
     }
 
+    /// Like `checksum`, but never 0, which a client of VERSION takes for "unknown".
+    pub(super) fn version_checksum(&self) -> u64 {
+        self.checksum().max(1)
+    }
+
     pub(super) fn share(&self) -> Share {
         Share {
             checksum: self.checksum(),

@@ -44,6 +44,8 @@ const MOST_NOTED_IN_ALL: usize = 1 << 19;
 pub(super) struct Step {
     pub(super) index: u64,
     pub(super) before: Tree,
+    /// `State::version_checksum` of that version.
+    pub(super) checksum: u64,
     /// The numbers of the pages that the log entry overwrote or removed by truncation, or None if they are too many to list.
     pub(super) numbers: Option<Vec<u32>>,
     /// The memory, in pages, that it costs to keep the database's previous version (the field `before`).
@@ -108,7 +110,7 @@ impl Record {
 
     /// Returns the checksum of an earlier version, if that was kept. `index` must be at least `self.oldest`.
     pub(super) fn earlier_checksum(&self, index: u64) -> Option<u64> {
-        self.steps_after(index).next().map(|step| step.before.root.sum)
+        self.steps_after(index).next().map(|step| step.checksum)
     }
 
     pub(super) fn keeps_versions(&self) -> bool {
@@ -418,6 +420,7 @@ mod tests {
         let step = Step {
             index,
             before,
+            checksum: 1,
             numbers: Some(vec![2, 1]),
             cost,
             slots: 0,
@@ -441,6 +444,7 @@ mod tests {
             let step = Step {
                 index,
                 before: Tree::default(),
+                checksum: 1,
                 numbers: Some(vec![1, index as u32]),
                 cost: 2,
                 slots: 2,
@@ -471,6 +475,7 @@ mod tests {
             let step = Step {
                 index,
                 before: Tree::default(),
+                checksum: 1,
                 numbers: Some((1..=MOST_LISTED as u32).collect()),
                 cost: 0,
                 slots: 0,

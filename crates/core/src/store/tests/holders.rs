@@ -180,7 +180,7 @@ impl Member {
             return;
         }
         match store.version_checksum(name, since) {
-            Some(earlier) => assert!(earlier == known_checksum || known_checksum == 0, "an earlier checksum"),
+            Some(earlier) => assert_eq!(earlier, known_checksum),
             None => assert!(is_worker),
         }
         let first = 1 + below(then.len());
