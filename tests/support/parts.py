@@ -71,6 +71,8 @@ ALWAYS_IN_CI = (
     "tests/run/test_ordered_model.py::test_a_close_stores_the_rest_of_a_file",
     "tests/run/test_mount_edges.py::test_an_open_during_another_hosts_removal",
     "tests/library/test_commit_order.py",
+    # No model gives a follower a wrong copy beside the extension.
+    "tests/library/test_repaired_caches.py::test_the_extension_stores_no",
     # The counts of wake-ups, round trips, bytes and log entries.
     "tests/library/test_log_size.py",
     "tests/run/test_implicit_begin.py",
