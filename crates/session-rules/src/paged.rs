@@ -10,6 +10,7 @@ use crate::memory;
 use crate::page_cache::Source;
 use crate::pages::{PAGE_SIZE, Page, PageSource, Position};
 use crate::transport::{Connection, Transport};
+use crate::variation::keeps;
 use crate::wire::{Request, Response, Update};
 
 /// The flag of a COMMIT_PAGES request that asks the leader to return the database's Raft log position after the commit.
@@ -473,6 +474,10 @@ fn ask<Session: Transport>(
         other => return Err(unexpected(statement, request.name(), &other)),
     };
     update.position.cluster = cluster;
+    // The checksum would hide this planted bug from the simulator, because it also tells two clusters' pages apart.
+    if !keeps("other_cluster") {
+        update.position.checksum = 0;
+    }
     learn(source, &update);
     let index = update.position.index;
     conn.note_version(index);
