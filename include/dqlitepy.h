@@ -32,7 +32,7 @@
 #include <stdint.h>
 
 /* The library's version at compile time; dqlitepy_version_number() tells the one at run time. */
-#define DQLITEPY_VERSION "0.10.0"
+#define DQLITEPY_VERSION "0.11.0"
 
 #ifdef __cplusplus
 extern "C" {

@@ -78,7 +78,7 @@ spec:
                     app.kubernetes.io/name: dqlitepy
       containers:
         - name: dqlitepy
-          image: dqlitepy:0.10.0
+          image: dqlitepy:0.11.0
           env:
             - name: POD
               valueFrom:
