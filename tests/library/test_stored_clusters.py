@@ -1,4 +1,4 @@
-"""Clusters from before 0.9 are upgraded by stopping all members and starting them again. stored_cluster.py writes them."""
+"""Clusters of 0.9 and earlier are upgraded by stopping all members and starting them again. stored_cluster.py writes them."""
 
 import socket
 import tarfile
@@ -13,7 +13,7 @@ from support.network import Loopback
 from .stored_cluster import PORT
 from .stored_directories import check_rows
 
-NETWORKS = {"17726af": "127.0.78", "2dada292": "127.0.79"}
+NETWORKS = {"17726af": "127.0.78", "2dada292": "127.0.79", "b1f5b600": "127.0.80"}
 
 
 @pytest.fixture(params=NETWORKS)

@@ -18,8 +18,9 @@ DATA = Path(__file__).with_name("data")
 MODES = ("memory", "file")
 # Several releases share a version, so their commits name them. Those of 0.2 have storage format 1, and no file mode.
 STORED = [(release, "memory") for release in ("17726af", "14b2c6d", "04c4cbb")]
-WITH_FILE_MODE = ("0.3.0", "c8d048e5", "8ca97bfe", "815d2fb8", "f8473849", "e734c0ee", "385fb9b0", "2dada292", "b1f5b600")
-STORED += [(release, mode) for release in WITH_FILE_MODE for mode in MODES] + [("2dada292", "packed"), ("b1f5b600", "packed")]
+PACKED = ("2dada292", "b1f5b600", "0224a9e4")
+WITH_FILE_MODE = ("0.3.0", "c8d048e5", "8ca97bfe", "815d2fb8", "f8473849", "e734c0ee", "385fb9b0", *PACKED)
+STORED += [(release, mode) for release in WITH_FILE_MODE for mode in MODES] + [(release, "packed") for release in PACKED]
 
 
 def unpack(release, folder):
@@ -50,7 +51,7 @@ def test_a_directory_has_all_its_data_and_takes_more(tmp_path, address, release,
                 assert small.execute("SELECT count(*) FROM starts").fetchall() == [(starts,)]
 
 
-@pytest.mark.parametrize("release", ["385fb9b0", "2dada292", "b1f5b600"])
+@pytest.mark.parametrize("release", ["385fb9b0", "2dada292", "b1f5b600", "0224a9e4"])
 def test_a_directory_of_open_has_all_its_data_and_takes_more(tmp_path, address, release):
     unpack(release, tmp_path)
     program = """if True:
@@ -63,6 +64,14 @@ def test_a_directory_of_open_has_all_its_data_and_takes_more(tmp_path, address, 
     with closing(start_node(address, tmp_path / "open", node_id=None)) as node, connect(node, "small.db") as small:
         check(node)
         assert small.execute("SELECT count(*) FROM copy").fetchall() == [(3,)]
+
+
+def test_a_private_node_keeps_its_key(tmp_path, address):
+    unpack("0224a9e4", tmp_path)
+    key = (tmp_path / "open/private.key").read_bytes()
+    program = "import sys, libdqlitepy; libdqlitepy.open('small.db', dir=sys.argv[1], address=sys.argv[2]).execute('SELECT 1')"
+    subprocess.run([sys.executable, "-c", program, tmp_path / "open", address], check=True, timeout=120)
+    assert (tmp_path / "open/private.key").read_bytes() == key
 
 
 @pytest.mark.parametrize("mode", MODES)
@@ -82,7 +91,7 @@ def test_leases_keep_their_holders_and_continue_their_numbers(tmp_path, address,
                     fenced.execute("INSERT INTO t VALUES (?)", [name])
 
 
-@pytest.mark.parametrize("release", ["e734c0ee", "b1f5b600"])
+@pytest.mark.parametrize("release", ["e734c0ee", "b1f5b600", "0224a9e4"])
 def test_a_killed_shared_node_is_shared_again_and_taken_over(tmp_path, address, release):
     unpack(release, tmp_path)
     with (
@@ -96,7 +105,7 @@ def test_a_killed_shared_node_is_shared_again_and_taken_over(tmp_path, address, 
             assert lease.number == 4
 
 
-@pytest.mark.parametrize("release", ["e734c0ee", "b1f5b600"])
+@pytest.mark.parametrize("release", ["e734c0ee", "b1f5b600", "0224a9e4"])
 def test_tokens_keep_their_database_and_their_rights(tmp_path, release):
     unpack(release, tmp_path)
     with SqlCluster(tmp_path / "cluster", 1) as cluster:
