@@ -68,7 +68,7 @@ def pack(path, files, top="makers-v1/"):
 
 
 class Checkout:
-    """The scripts and locks of vendor/, without patches and without anything downloaded."""
+    """The scripts and locks of vendor/, without dqlite's patches and without anything downloaded."""
 
     def __init__(self, top, address):
         self.top, self.vendor, self.served, self.address = top, top / "vendor", top / "served", address
@@ -76,6 +76,7 @@ class Checkout:
             (top / folder).mkdir()
         for name in ("fetch", "fetch-sqlite", "download", "unpack", "apply", "upgrade"):
             shutil.copy(ROOT / "vendor" / name, self.vendor)
+        shutil.copytree(ROOT / "vendor/sqlite-patches", self.vendor / "sqlite-patches")
         shutil.copy(ROOT / "Cargo.lock", top)
         for name in ("dqlite", "sqlite3"):
             urls = f"urls={address}/missing {address}/{name}-VERSION.tar.gz?r=1"
@@ -346,6 +347,26 @@ def test_sqlite_is_the_pinned_one_or_the_build_fails(checkout):
     assert "vendor/sqlite is not" in checkout.run("fetch", "--check", code=1)
     checkout.run("fetch-sqlite")
     assert source.read_bytes() == wanted
+
+
+@pytest.mark.long
+def test_a_changed_patch_of_sqlite_needs_a_new_fetch_and_a_new_checksum(checkout):
+    source, patch = checkout.vendor / "sqlite/sqlite3.c", checkout.vendor / "sqlite-patches/largest-leaf.patch"
+    checkout.serve("sqlite3", pinned_files("sqlite3"))
+    checkout.run("fetch-sqlite")
+    checkout.run("apply", "--sqlite", "--without", "largest_leaf", checkout.top / "without")
+    assert ["65515)" in it.read_text() for it in (source, checkout.top / "without/sqlite3.c")] == [True, False]
+
+    patch.write_text(patch.read_text().replace("65515)", "65000)"))
+    assert "vendor/sqlite is not" in checkout.run("fetch-sqlite", "--check", code=1)
+    checksum = re.search(r"with the patches the result has the checksum (\w+)", checkout.run("fetch-sqlite", code=1))[1]
+    lock = checkout.vendor / "sqlite3.lock"
+    lock.write_text(lock.read_text().replace(locked("sqlite3", "patched"), checksum))
+    checkout.run("fetch-sqlite")
+    assert "MIN(pgsz, 65000)" in source.read_text()
+
+    patch.write_text(patch.read_text().replace("-      pConfig->pgsz", "-      other"))
+    assert "sqlite-patches/largest-leaf.patch does not fit" in checkout.run("fetch-sqlite", code=1)
 
 
 def test_cargo_fetches_a_missing_source_once_unless_it_is_offline(checkout):

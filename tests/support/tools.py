@@ -38,6 +38,7 @@ PROBES = {
     "node": ["node", "-e", "0"],
     "php": ["php", "-r", "new PDO('sqlite::memory:'); new SQLite3(':memory:'); json_decode('1');"],
     "Python's test suite": [sys.executable, "-c", "import test.test_sqlite3"],
+    "Python with SQLite 3.40": [sys.executable, "-c", "import sqlite3; assert sqlite3.sqlite_version_info[:2] == (3, 40)"],
     "registries": ["true"],  # a test that downloads a package reports its own failure
     "ruby": ["ruby", "-rsqlite3", "-e", "SQLite3::Database.new(':memory:')"],
     "ruby-fiddle": ["ruby", "-rfiddle", "-rjson", "-e", "0"],
