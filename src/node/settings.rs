@@ -120,7 +120,7 @@ pub(crate) static ALL: &[Setting] = &[
     // Default: that of `dir`; a new one in file mode gets `yes`
     switch("packed_log", |it, on| it.options.packed_log = Some(on))
         .value(|it| it.options.packed_log.and_then(text)).reloadable(24, "packed_log"),
-    // the [memory limit](limits.md#the-memory-limit) in MiB. Default: that of the cgroup
+    // the [memory limit](limits.md#the-memory-limit) in MiB, or in bytes with the suffix `B`. Default: that of the cgroup
     parsed("memory_limit_mb", |it, to| memory_limit(to).map(|bytes| it.options.memory_limit = bytes))
         .value(|it| optional(it.options.memory_limit)).reloadable(MEMORY_LIMIT, "memory limit"), // Reload: only upwards
     // [native extensions](../using/node-extensions.md), separated by `:`. Each is an absolute `PATH` or `PATH=ENTRY_POINT`.
@@ -353,8 +353,11 @@ impl Value<'_> {
 }
 
 fn memory_limit(value: Value) -> Result<Option<u64>> {
-    let mebibytes: u64 = value.number_if(|_| true, "a number of MiB")?;
-    memory::parse_limit(mebibytes.saturating_mul(1 << 20))
+    let (digits, unit) = value.text.strip_suffix('B').map_or((value.text, 1 << 20), |it| (it, 1));
+    let count: u64 = digits
+        .parse()
+        .map_err(|_| value.refusal("a number of MiB, or of bytes with the suffix B"))?;
+    memory::parse_limit(count.saturating_mul(unit))
 }
 
 fn latency(value: Value) -> Result<u32> {

@@ -16,7 +16,7 @@ from libdqlitepy._library import check, lib
 address, directory, number, *cluster = sys.argv[1:]
 node = Node(address, directory, node_id=int(number), cluster=cluster)
 # The roles must stay while they are measured. With these timers the leader may stand still for 4 s.
-check(lib.dqlitepy_node_set_network_latency_ms(node._handle, 1000))
+check(lib.dqlitepy_node_set_option(node._handle, b"network_latency_ms", b"1000"))
 node.start()
 node.open_db("test.db")
 print("ready", flush=True)

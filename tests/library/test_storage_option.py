@@ -7,7 +7,7 @@ from contextlib import closing
 
 import libdqlitepy
 import pytest
-from libdqlitepy._library import lib
+from libdqlitepy._library import Handle, lib
 from support import program, run_python, start_node, wait_until
 from support.harness import Cluster
 from support.metrics import metric_value, metric_values
@@ -74,10 +74,11 @@ def test_python_refuses_another_mode(tmp_path, address, mode):
 
 def test_the_c_function_refuses_another_mode_and_a_running_node(tmp_path, address):
     with closing(libdqlitepy.Node(address, tmp_path)) as node:
-        assert [lib.dqlitepy_node_set_storage(node.handle, mode) for mode in (-1, 3)] == [libdqlitepy.errors.INVALID] * 2
-        assert [lib.dqlitepy_node_set_storage(node.handle, mode) for mode in (2, 0)] == [0, 0]
+        handle = Handle(node.handle)
+        assert [lib.dqlitepy_node_set_storage(handle, mode) for mode in (-1, 3)] == [libdqlitepy.errors.INVALID] * 2
+        assert [lib.dqlitepy_node_set_storage(handle, mode) for mode in (2, 0)] == [0, 0]
         node.start()
-        assert lib.dqlitepy_node_set_storage(node.handle, 2) == libdqlitepy.errors.MISUSE
+        assert lib.dqlitepy_node_set_storage(handle, 2) == libdqlitepy.errors.MISUSE
         assert mode_of(tmp_path) == "memory"
 
 

@@ -38,7 +38,6 @@ impl Node {
 
     /// Sets whether restricted connections and clients that may only read can use the extensions (default: false).
     pub fn set_reader_extensions(&self, enabled: bool) -> Result<()> {
-        // SAFETY: the arguments are numbers.
-        check(unsafe { ffi::dqlitepy_node_set_reader_extensions(self.handle, enabled.into()) })
+        self.set_option("reader_extensions", &enabled.to_string())
     }
 }

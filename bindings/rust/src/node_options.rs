@@ -26,7 +26,7 @@ pub enum Bootstrap {
     Force = ffi::BOOTSTRAP_FORCE,
 }
 
-/// Says when a voter takes the leadership from a leader with a lower priority. Since 0.4.
+/// Says when a voter takes the leadership from a leader with a lower priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 #[repr(i32)]
@@ -39,7 +39,7 @@ pub enum LeaderPriority {
     Urgent = ffi::PRIORITY_URGENT,
 }
 
-/// Says where a node keeps its databases. Since 0.3.
+/// Says where a node keeps its databases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 #[repr(i32)]
@@ -61,48 +61,51 @@ pub enum Trailing {
 
 /// Options are set between [`Node::new`] and [`Node::launch`]. A running node refuses all but the timeouts of start and stop.
 impl Node {
-    /// Sets an option by its key in [`open`](crate::open), such as `scrub_seconds` (docs/reference/settings.md). Since 0.8.0.
+    /// Sets an option by its key in [`open`](crate::open), such as `scrub_seconds` (docs/reference/settings.md).
     pub fn set_option(&self, key: &str, value: &str) -> Result<()> {
-        let (key, value) = (c_string(key, "the key")?, c_string(value, "the value")?);
+        let (key, value) = (c_string(key, "the key")?, c_string(value, key)?);
         // SAFETY: the strings live through the call.
         check(unsafe { ffi::dqlitepy_node_set_option(self.handle, key.as_ptr(), value.as_ptr()) })
     }
 
     /// Sets when the node creates a cluster.
     pub fn set_bootstrap(&self, mode: Bootstrap) -> Result<()> {
-        // SAFETY: the function takes any numbers.
-        check(unsafe { ffi::dqlitepy_node_set_bootstrap(self.handle, mode as c_int) })
+        let word = match mode {
+            Bootstrap::Auto | Bootstrap::Unanimous => "unanimous",
+            Bootstrap::Never => "never",
+            Bootstrap::Force => "force",
+        };
+        self.set_option("bootstrap", word)
     }
 
     /// Sets how many members vote (default: 3). Use the same number on every member.
     pub fn set_voters(&self, voters: u32) -> Result<()> {
-        // SAFETY: the function takes any numbers.
-        check(unsafe { ffi::dqlitepy_node_set_voters(self.handle, voters) })
+        self.set_option("voters", &voters.to_string())
     }
 
     /// Sets how many members hold the databases without voting (default: 3). Use the same number on every member.
     pub fn set_standbys(&self, standbys: u32) -> Result<()> {
-        // SAFETY: the function takes any numbers.
-        check(unsafe { ffi::dqlitepy_node_set_standbys(self.handle, standbys) })
+        self.set_option("standbys", &standbys.to_string())
     }
 
     /// Sets the number that nodes share if they can fail together (default: 0).
     pub fn set_failure_domain(&self, domain: u64) -> Result<()> {
-        // SAFETY: the function takes any numbers.
-        check(unsafe { ffi::dqlitepy_node_set_failure_domain(self.handle, domain) })
+        self.set_option("failure_domain", &domain.to_string())
     }
 
     /// Sets the bytes of memory that the node may use, at least 16 MiB. 0 (default): the limit of the cgroup; `u64::MAX`: no limit.
     pub fn set_memory_limit(&self, bytes: u64) -> Result<()> {
-        // SAFETY: the function takes any numbers.
-        check(unsafe { ffi::dqlitepy_node_set_memory_limit(self.handle, bytes) })
+        self.set_option("memory_limit_mb", &format!("{bytes}B"))
     }
 
     /// Sets the storage mode; the start converts a directory of the other one. By default the directory keeps its mode, unless
-    /// the environment variable `DQLITEPY_STORAGE` names one. Since 0.3.
+    /// the environment variable `DQLITEPY_STORAGE` names one.
     pub fn set_storage(&self, mode: Storage) -> Result<()> {
-        // SAFETY: the function takes any numbers.
-        check(unsafe { ffi::dqlitepy_node_set_storage(self.handle, mode as c_int) })
+        let word = match mode {
+            Storage::Memory => "memory",
+            Storage::File => "file",
+        };
+        self.set_option("storage", word)
     }
 
     /// Sets the weight (default: 0). Lighter nodes are promoted first.
@@ -111,20 +114,20 @@ impl Node {
         check(unsafe { ffi::dqlitepy_node_set_weight(self.handle, weight) })
     }
 
-    /// Makes the node take the leadership from leaders with a lower priority. It may be running. Since 0.4.
+    /// Makes the node take the leadership from leaders with a lower priority. It may be running.
     pub fn set_leader_priority(&self, priority: LeaderPriority) -> Result<()> {
         // SAFETY: no pointers.
         check(unsafe { ffi::dqlitepy_node_set_leader_priority(self.handle, priority as c_int) })
     }
 
-    /// Keeps the leadership from following the host that writes. Use the same value on every member. Since 0.5.
+    /// Keeps the leadership from following the host that writes. Use the same value on every member.
     pub fn set_sticky_leader(&self, enabled: bool) -> Result<()> {
         // SAFETY: no pointers.
         check(unsafe { ffi::dqlitepy_node_set_sticky_leader(self.handle, enabled.into()) })
     }
 
     /// Lets all processes with the same address, directory and settings use one node, which one of them runs at a time. By default
-    /// the environment variable `DQLITEPY_SHARED` decides. Since 0.6.0.
+    /// the environment variable `DQLITEPY_SHARED` decides.
     pub fn set_shared(&self, enabled: bool) -> Result<()> {
         // SAFETY: no pointers.
         check(unsafe { ffi::dqlitepy_node_set_shared(self.handle, enabled.into()) })
@@ -174,20 +177,17 @@ impl Node {
 
     /// Sets the unit in which the log is written: a power of 2 from 512 to 262144.
     pub fn set_block_size(&self, bytes: u32) -> Result<()> {
-        // SAFETY: the function takes any numbers.
-        check(unsafe { ffi::dqlitepy_node_set_block_size(self.handle, bytes) })
+        self.set_option("block_size", &bytes.to_string())
     }
 
     /// Sets whether short statements run on the thread that calls them (default: true).
     pub fn set_caller_threads(&self, enabled: bool) -> Result<()> {
-        // SAFETY: the function takes any numbers.
-        check(unsafe { ffi::dqlitepy_node_set_caller_threads(self.handle, enabled.into()) })
+        self.set_option("caller_threads", &enabled.to_string())
     }
 
     /// Sets whether a node with TLS also accepts connections without it, while its cluster moves to TLS (default: false).
     pub fn set_tls_plain(&self, accepted: bool) -> Result<()> {
-        // SAFETY: the function takes any numbers.
-        check(unsafe { ffi::dqlitepy_node_set_tls_plain(self.handle, accepted.into()) })
+        self.set_option("tls_plain", &accepted.to_string())
     }
 
     /// Sets the node's certificate. `clients` are trusted certificates, as a path or PEM text, of clients that may use the
@@ -208,12 +208,10 @@ impl Node {
 
     /// Pins the node to the cluster with this id. It then joins no other one and never creates one.
     pub fn set_cluster_id(&self, id: &str) -> Result<()> {
-        let id = c_string(id, "the cluster's id")?;
-        // SAFETY: the string lives through the call.
-        check(unsafe { ffi::dqlitepy_node_set_cluster_id(self.handle, id.as_ptr()) })
+        self.set_option("cluster_id", id)
     }
 
-    /// Sets a text of up to 8000 bytes that every client finds in the node's status. The node may be running. Since 0.6.0.
+    /// Sets a text of up to 8000 bytes that every client finds in the node's status. The node may be running.
     pub fn set_note(&self, text: &str) -> Result<()> {
         let text = c_string(text, "the note")?;
         // SAFETY: the string lives through the call.
@@ -223,10 +221,9 @@ impl Node {
     /// Sets the number of log entries between two snapshots, and how many are kept after one. By default sizes decide.
     pub fn set_snapshot_params(&self, threshold: u32, trailing: Trailing) -> Result<()> {
         let (entries, strategy) = match trailing {
-            Trailing::Static(entries) => (entries, ffi::TRAILING_STATIC),
-            Trailing::Dynamic(entries) => (entries, ffi::TRAILING_DYNAMIC),
+            Trailing::Static(entries) => (entries, "static"),
+            Trailing::Dynamic(entries) => (entries, "dynamic"),
         };
-        // SAFETY: the function takes any numbers.
-        check(unsafe { ffi::dqlitepy_node_set_snapshot_params(self.handle, threshold, entries, strategy) })
+        self.set_option("snapshot_params", &format!("{threshold},{entries},{strategy}"))
     }
 }

@@ -21,7 +21,7 @@ fn a_node_beyond_loopback_needs_a_certificate() -> TestResult {
 fn options_reach_the_node() -> TestResult {
     type Setter = fn(&Node) -> dqlitepy::Result<()>;
     #[rustfmt::skip]
-    let options: [(&str, &str, &str, Setter); 12] = [
+    let options: [(&str, &str, &str, Setter); 13] = [
         ("voters", "1", "number of voters", |it| it.set_voters(1)),
         ("standbys", "2", "number of standbys", |it| it.set_standbys(2)),
         ("failure_domain", "5", "failure domain", |it| it.set_failure_domain(5)),
@@ -34,6 +34,7 @@ fn options_reach_the_node() -> TestResult {
         ("snapshot_params", "4,8,dynamic", "snapshot schedule", |it| it.set_snapshot_params(4, Trailing::Dynamic(8))),
         ("block_size", "8192", "block size", |it| it.set_block_size(8192)),
         ("sticky_leader", "yes", "sticky_leader", |it| it.set_sticky_leader(true)),
+        ("reader_extensions", "yes", "reader_extensions", |it| it.set_reader_extensions(true)),
     ];
     let (directory, address) = (tempfile::tempdir()?, free_address()?);
     let handle = || {
@@ -69,6 +70,46 @@ fn options_reach_the_node() -> TestResult {
         assert_eq!(named, [omitted], "{message}");
     }
     Ok(dqlitepy::remove_log_callback()?)
+}
+
+#[test]
+fn a_memory_limit_is_exact_to_the_byte() -> TestResult {
+    const LIMIT: u64 = 123_456_789;
+    let (directory, address) = (tempfile::tempdir()?, free_address()?);
+    let node = Node::new(1, &address, &directory, &[])?;
+    assert_eq!(kind(node.set_memory_limit((16 << 20) - 1)), Some(ErrorKind::Invalid));
+    for bytes in [0, u64::MAX, LIMIT] {
+        node.set_memory_limit(bytes)?;
+    }
+    node.set_storage(Storage::Memory)?;
+    node.launch()?;
+    let metrics: serde_json::Value = serde_json::from_str(&node.metrics(MetricsFormat::Json)?)?;
+    assert_eq!(
+        metrics["dqlitepy_node_memory_limit_bytes"]["samples"][0]["value"],
+        LIMIT
+    );
+    let status = Client::new(&[&address])?.status(&address)?;
+    assert_eq!(status["storage"]["mode"], "memory");
+    Ok(())
+}
+
+#[test]
+fn each_bootstrap_mode_and_tls_plain_decide_whether_a_lone_node_starts() -> TestResult {
+    type Setter = fn(&Node) -> dqlitepy::Result<()>;
+    let cases: [(Setter, bool); 5] = [
+        (|it| it.set_bootstrap(Bootstrap::Auto), true),
+        (|it| it.set_bootstrap(Bootstrap::Unanimous), true),
+        (|it| it.set_bootstrap(Bootstrap::Never), false),
+        (|it| it.set_tls_plain(true), true),
+        (|it| it.set_tls_plain(false), false),
+    ];
+    for (number, (set, starts)) in cases.into_iter().enumerate() {
+        let (directory, address) = (tempfile::tempdir()?, free_address()?);
+        let node = Node::new(1, &address, &directory, &[])?;
+        set(&node)?;
+        assert_eq!(node.launch().is_ok(), starts, "case {number}");
+    }
+    Ok(())
 }
 
 #[test]
