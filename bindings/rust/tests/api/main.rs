@@ -1,6 +1,7 @@
 //! Tests the crate against real nodes. The areas share one program, because each program links the whole library.
 
 mod backup;
+mod basics;
 mod cluster;
 mod leases;
 mod manual;
@@ -8,7 +9,6 @@ mod node;
 mod open;
 mod pools;
 mod queue;
-mod released;
 mod restriction;
 mod sessions;
 mod sql;

@@ -1,4 +1,4 @@
-//! The names of the first release, used as programs for it do.
+//! Tests the calls that most programs make, and the traits of their types.
 
 use dqlitepy::{Connection, Node, Outcome, Value};
 
