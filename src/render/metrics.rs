@@ -1,6 +1,6 @@
-//! Writes metrics as JSON and in Prometheus' text format, version 0.0.4.
+//! Writes metrics as JSON and in Prometheus' text format.
 
-use std::fmt::Write;
+use dqlitepy_common::prometheus::{labels, metric};
 
 use super::json::string;
 use super::text::Text;
@@ -84,52 +84,30 @@ fn separate(out: &mut Text, at: usize) {
 }
 
 pub(crate) fn prometheus(families: &Families) -> Vec<u8> {
-    let mut out = String::new();
-    for family in &families.0 {
-        let Family {
-            name: family_name,
-            help,
-            kind,
-            ..
-        } = family;
-        let help = help.replace('\\', "\\\\").replace('\n', "\\n");
-        // Writing to a string does not fail.
-        let _ = writeln!(out, "# HELP {family_name} {help}\n# TYPE {family_name} {}", name(*kind));
-        for sample in &family.samples {
-            lines(&mut out, family_name, sample);
-        }
-    }
-    out.into_bytes()
+    let text = |it: &Family| metric(&it.name, name(it.kind), it.help, it.samples.iter().flat_map(series));
+    families.0.iter().map(text).collect::<String>().into_bytes()
 }
 
-fn lines(out: &mut String, family: &str, sample: &Sample) {
-    let labels = |more: Option<String>| {
-        let all = sample.labels.iter().map(|(label, value)| {
-            let value = value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
-            format!("{label}=\"{value}\"")
-        });
-        match all.chain(more).collect::<Vec<_>>().join(",") {
-            none if none.is_empty() => none,
-            some => format!("{{{some}}}"),
-        }
-    };
-    let _ = match &sample.number {
-        Number::Whole(number) => writeln!(out, "{family}{} {number}", labels(None)),
-        Number::Seconds(seconds) => writeln!(out, "{family}{} {seconds}", labels(None)),
+/// Returns a sample's lines, as `metric` takes them.
+fn series(sample: &Sample) -> Vec<(String, String)> {
+    let own = || sample.labels.iter().map(|(label, value)| (*label, value.as_str()));
+    match &sample.number {
+        Number::Whole(number) => vec![(labels(own()), number.to_string())],
+        Number::Seconds(seconds) => vec![(labels(own()), seconds.to_string())],
         Number::Histogram { buckets, sum } => {
-            let mut last = 0;
+            let mut lines = Vec::new();
             for (bound, count) in buckets {
-                let _ = writeln!(
-                    out,
-                    "{family}_bucket{} {count}",
-                    labels(Some(format!("le=\"{}\"", upper(*bound))))
-                );
-                last = *count;
+                let bound = upper(*bound);
+                let mut pairs: Vec<_> = own().collect();
+                pairs.push(("le", &bound));
+                lines.push((format!("_bucket{}", labels(pairs)), count.to_string()));
             }
-            let labels = labels(None);
-            writeln!(out, "{family}_sum{labels} {sum}\n{family}_count{labels} {last}")
+            let (labels, count) = (labels(own()), buckets.last().map_or(0, |(_, count)| *count));
+            lines.push((format!("_sum{labels}"), sum.to_string()));
+            lines.push((format!("_count{labels}"), count.to_string()));
+            lines
         }
-    };
+    }
 }
 
 fn upper(bound: Option<f64>) -> String {

@@ -8,6 +8,7 @@ pub mod destination;
 pub mod directory;
 pub mod lease;
 pub mod marker;
+pub mod prometheus;
 pub mod reserved;
 pub mod secret;
 pub mod setting;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use dqlitepy_base::lock;
 use dqlitepy_cluster::SqlState;
+use dqlitepy_common::prometheus;
 
 pub(crate) struct Counter(AtomicU64);
 
@@ -38,17 +39,13 @@ pub(crate) fn count_request(status: u16, time: Duration) {
 }
 
 pub(crate) fn text(connections: usize, sessions: usize, buffered: usize, state: &SqlState) -> String {
-    const PREFIX: &str = "dqlitepy_http_sql_";
-    let head = |name: &str, help: &str| {
-        let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
-        format!("# HELP {PREFIX}{name} {help}\n# TYPE {PREFIX}{name} {kind}\n")
-    };
-    let mut text = head("requests_total", "Answered POST requests of clients.");
     let mut statuses = lock(&STATUSES).clone();
     statuses.entry(200).or_default();
-    for (status, count) in statuses {
-        text += &format!("{PREFIX}requests_total{{status=\"{status}\"}} {count}\n");
-    }
+    let requests = statuses
+        .iter()
+        .map(|(status, count)| (prometheus::labels([("status", &*status.to_string())]), count));
+    let help = "Answered POST requests of clients.";
+    let mut text = prometheus::metric("dqlitepy_http_sql_requests_total", "counter", help, requests);
     let expiries = [
         (
             "certificate_expiry_timestamp_seconds",
@@ -91,7 +88,8 @@ pub(crate) fn text(connections: usize, sessions: usize, buffered: usize, state: 
         ("sessions", "Open sessions, including idle ones.", sessions as f64),
         ("buffered_bytes", "Memory of requests and answers.", buffered as f64),
     ]) {
-        text += &format!("{}{PREFIX}{name} {value}\n", head(name, help));
+        let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
+        text += &prometheus::metric(&format!("dqlitepy_http_sql_{name}"), kind, help, [("", value)]);
     }
     text
 }

@@ -8,7 +8,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use dqlitepy_base::failure::{Failure, Result};
-use dqlitepy_common::destination;
+use dqlitepy_common::{destination, prometheus};
 
 use crate::moment::Moment;
 use crate::temporary::TemporaryFile;
@@ -125,8 +125,7 @@ impl Metrics {
             ),
         ];
         let lines = metrics.map(|(name, kind, help, value)| {
-            let name = format!("dqlitepy_backup_{name}");
-            format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n")
+            prometheus::metric(&format!("dqlitepy_backup_{name}"), kind, help, [("", value)])
         });
         lines.concat()
     }

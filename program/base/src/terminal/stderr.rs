@@ -6,6 +6,7 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
+use dqlitepy_common::prometheus;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
 
@@ -70,12 +71,19 @@ pub(super) fn flush() {
 /// Returns the queue's metrics in Prometheus' format. They are the only way to report a blocked log.
 pub fn log_metrics() -> String {
     let Queue { bytes, dropped, .. } = *queue();
-    format!(
-        "# HELP dqlitepy_log_waiting_bytes Bytes of the log that stderr has not accepted yet.\n\
-         # TYPE dqlitepy_log_waiting_bytes gauge\ndqlitepy_log_waiting_bytes {bytes}\n\
-         # HELP dqlitepy_log_dropped_lines_total Lines of the log that were dropped because stderr was blocked.\n\
-         # TYPE dqlitepy_log_dropped_lines_total counter\ndqlitepy_log_dropped_lines_total {dropped}\n"
-    )
+    let waiting = prometheus::metric(
+        "dqlitepy_log_waiting_bytes",
+        "gauge",
+        "Bytes of the log that stderr has not accepted yet.",
+        [("", bytes)],
+    );
+    let dropped = prometheus::metric(
+        "dqlitepy_log_dropped_lines_total",
+        "counter",
+        "Lines of the log that were dropped because stderr was blocked.",
+        [("", dropped)],
+    );
+    waiting + &dropped
 }
 
 fn drain() {

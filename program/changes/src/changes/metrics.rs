@@ -9,6 +9,7 @@ use dqlitepy_backup::clock::Time;
 use dqlitepy_backup::continuous::task::Task;
 use dqlitepy_backup::writing::metrics::write_for_collector;
 use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_common::prometheus;
 
 const WRITE_EVERY: Duration = Duration::from_secs(1);
 
@@ -26,10 +27,8 @@ pub(super) struct Metrics {
 impl Metrics {
     /// `waited` is the age of a step that an earlier process has left undelivered.
     pub(super) fn new(database: &str, state: &str, waited: Duration) -> Self {
-        let [database, state] =
-            [database, state].map(|text| text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n"));
         Self {
-            labels: format!("{{database=\"{database}\",state=\"{state}\"}}"),
+            labels: prometheus::labels([("database", database), ("state", state)]),
             behind_since: Time::now().minus(waited).0,
             ..Self::default()
         }
@@ -78,8 +77,7 @@ impl Metrics {
             ),
         ];
         let lines = metrics.map(|(name, kind, help, value)| {
-            let (name, labels) = (format!("dqlitepy_changes_{name}"), &self.labels);
-            format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name}{labels} {value}\n")
+            prometheus::metric(&format!("dqlitepy_changes_{name}"), kind, help, [(&self.labels, value)])
         });
         write_for_collector(path, &lines.concat())
     }

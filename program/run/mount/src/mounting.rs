@@ -11,6 +11,7 @@ use std::sync::{Arc, OnceLock, mpsc};
 use std::thread::{self, JoinHandle};
 
 use dqlitepy::Node;
+use dqlitepy_common::prometheus;
 use dqlitepy_folder::Served;
 use fuser::{Config, MountOption, Session, SessionACL};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -161,13 +162,14 @@ impl Mount {
 
     /// Returns a source of metrics in Prometheus' format.
     pub fn metrics(&self) -> impl Fn() -> String + Send + Sync + use<> {
-        const METRIC: &str = "dqlitepy_mount_requests_total";
         let counts = Arc::clone(&self.counts);
         move || {
-            let head = format!("# HELP {METRIC} Requests of the kernel to the mount.\n# TYPE {METRIC} counter\n");
-            counts.lock().iter().fold(head, |text, (name, count)| {
-                format!("{text}{METRIC}{{operation=\"{name}\"}} {count}\n")
-            })
+            let counts = counts.lock();
+            let samples = counts
+                .iter()
+                .map(|(name, count)| (prometheus::labels([("operation", *name)]), count));
+            let help = "Requests of the kernel to the mount.";
+            prometheus::metric("dqlitepy_mount_requests_total", "counter", help, samples)
         }
     }
 }

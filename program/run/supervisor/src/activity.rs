@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_cluster::leases::BLOCKED;
+use dqlitepy_common::prometheus;
 use dqlitepy_files::Files;
 use dqlitepy_instance::{Condition, Health};
 use dqlitepy_serve::{Service, lock};
@@ -119,7 +120,7 @@ impl Activity {
                 restarts,
             ),
         ];
-        all.map(|(name, kind, help, value)| format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n"))
+        all.map(|(name, kind, help, value)| prometheus::metric(name, kind, help, [("", value)]))
             .concat()
     }
 }

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_cluster::leases::SetAside;
+use dqlitepy_common::prometheus;
 use dqlitepy_common::threads::SpawnDetached;
 use dqlitepy_files::{DATABASE, Files, FirstStart, INDEX_FILE, Selection, is_in_use, local_files};
 use dqlitepy_folder::{Databases, Host, Rule, Served, Waiting};
@@ -158,7 +159,7 @@ pub(super) fn start(
             ),
         ];
         gauges
-            .map(|(name, help, value)| format!("# HELP {name} {help}\n# TYPE {name} gauge\n{name} {value}\n"))
+            .map(|(name, help, value)| prometheus::metric(name, "gauge", help, [("", value)]))
             .concat()
     });
     Ok(Some(files))
