@@ -5,10 +5,9 @@ use std::io::Read;
 use std::path::Path;
 use std::time::Instant;
 
-use dqlitepy_common::sql::{Class, Tokens, content};
+use dqlitepy_common::sql::{Class, Tokens, content, quoted_identifier, quoted_text};
 
 use crate::client::has_go_dqlite_member;
-use crate::db::handles::session::quoted;
 use crate::db::session::Session;
 use crate::db::sql::Statement;
 use crate::error::{Error, Result};
@@ -91,7 +90,11 @@ fn repair_table<'a>(
     deadline: Instant,
 ) -> Result<Outcome> {
     let mut outcome = Outcome::Done;
-    if session.texts(&format!("PRAGMA integrity_check({})", quoted(table)), deadline)? != ["ok"] {
+    if session.texts(
+        &format!("PRAGMA integrity_check({})", quoted_identifier(table)),
+        deadline,
+    )? != ["ok"]
+    {
         for index in indexes {
             outcome = outcome.max(rebuild(session, table, index, deadline)?);
         }
@@ -99,13 +102,12 @@ fn repair_table<'a>(
     Ok(outcome.max(update_stored_columns(session, table, deadline)?))
 }
 
-fn literal(text: &str) -> String {
-    format!("'{}'", text.replace('\'', "''"))
-}
-
 fn rebuild(session: &mut Session, table: &str, index: &str, deadline: Instant) -> Result<Outcome> {
     let subject = format!("the index {index:?} of the database {:?}", session.database());
-    match session.exec(&Statement::of(&format!("REINDEX main.{}", quoted(index))), deadline) {
+    match session.exec(
+        &Statement::of(&format!("REINDEX main.{}", quoted_identifier(index))),
+        deadline,
+    ) {
         Ok(_) => {
             log::info(format_args!(
                 "rebuilt {subject}, because results of SQLite have changed"
@@ -116,7 +118,7 @@ fn rebuild(session: &mut Session, table: &str, index: &str, deadline: Instant) -
         Err(error) if is_permanent(&error) => {
             let definition = format!(
                 "SELECT sql FROM sqlite_schema WHERE type = 'index' AND name = {}",
-                literal(index)
+                quoted_text(index)
             );
             let query = duplicates_query(table, &session.texts(&definition, deadline)?.concat());
             let hint = query.map_or(String::new(), |query| format!(". This lists the duplicates: {query}"));
@@ -147,7 +149,7 @@ fn duplicates_query(table: &str, definition: &str) -> Option<String> {
             Some(condition) => condition.extend([gap, token.text]),
         }
     }
-    let rows = format!("{} NOT INDEXED {}", quoted(table), condition?.trim());
+    let rows = format!("{} NOT INDEXED {}", quoted_identifier(table), condition?.trim());
     Some(format!(
         "SELECT {keys}, count(*) FROM {} GROUP BY {keys} HAVING count(*) > 1",
         rows.trim()
@@ -157,7 +159,7 @@ fn duplicates_query(table: &str, definition: &str) -> Option<String> {
 /// Any UPDATE computes a row's stored generated columns again, but changes their indexes only if it names their inputs. So this
 /// updates all inputs of the rows with outdated results, unless that could change other data.
 fn update_stored_columns(session: &mut Session, table: &str, deadline: Instant) -> Result<Outcome> {
-    let (name, text) = (quoted(table), literal(table));
+    let (name, text) = (quoted_identifier(table), quoted_text(table));
     let mut ask = |sql: String| session.texts(&sql, deadline);
     let definition = ask(format!(
         "SELECT sql FROM sqlite_schema WHERE type = 'table' AND name = {text}"
@@ -219,7 +221,7 @@ fn update_stored_columns(session: &mut Session, table: &str, deadline: Instant) 
 }
 
 fn triggers_of(table: &str) -> String {
-    let table = literal(table);
+    let table = quoted_text(table);
     format!("FROM sqlite_schema WHERE type = 'trigger' AND tbl_name = {table} COLLATE NOCASE ORDER BY rowid")
 }
 
@@ -252,7 +254,7 @@ fn outdated_conditions(definition: &str) -> Vec<String> {
             (2, "(") => start = token.start,
             (1, ")") if next.is("stored") => {
                 let name: Vec<u8> = content(column.as_bytes()).collect();
-                let name = quoted(&String::from_utf8_lossy(&name));
+                let name = quoted_identifier(&String::from_utf8_lossy(&name));
                 // With the plus, only the column's affinity applies, as when the value was stored.
                 conditions.push(format!("{name} IS NOT +{}", &definition[start..token.end()]));
             }

@@ -6,7 +6,7 @@ import { type MigrationConfig, readMigrationFiles } from "drizzle-orm/migrator";
 import * as core from "drizzle-orm/sqlite-core";
 import { type Client, checkClient, type Executor, type ModeOrOptions } from "./client.js";
 import { checkKeys } from "./errors.js";
-import type { InArgs, InStatement, ResultSet, RowMode } from "./format.js";
+import { type InArgs, type InStatement, quoted, type ResultSet, type RowMode } from "./format.js";
 
 type Schema = Record<string, unknown>;
 type Tables<S extends Schema> = orm.ExtractTablesWithRelations<S>;
@@ -182,7 +182,7 @@ export function drizzle<S extends Schema = Record<string, never>>(
 export async function migrate<S extends Schema>(db: DqlitepyDatabase<S>, config: MigrationConfig): Promise<void> {
   const migrations = readMigrationFiles(config);
   const name = config.migrationsTable ?? "__drizzle_migrations";
-  const table = `"${name.replaceAll('"', '""')}"`;
+  const table = quoted(name);
   await db.$client.runTransaction(async (tx) => {
     // A migration that only runs SELECT skips the check of the foreign keys.
     if ((await tx.execute("SELECT 1 FROM sqlite_master WHERE name = ? COLLATE NOCASE", [name])).rows.length === 0) {

@@ -215,3 +215,8 @@ export class Answer {
     return this.#at - size;
   }
 }
+
+/** Quotes a name for SQL. */
+export function quoted(name: string): string {
+  return `"${name.replaceAll('"', '""')}"`;
+}

@@ -1,7 +1,7 @@
 // Checks the foreign keys after a migration, which runs without them.
 
 import { DatabaseError } from "./errors.js";
-import type { Value } from "./format.js";
+import { quoted, type Value } from "./format.js";
 
 export type Query = (sql: string, ...args: Value[]) => Promise<Value[][]>;
 
@@ -75,7 +75,6 @@ async function faults(query: Query): Promise<Faults> {
 
 /** Finds what foreign_key_check does, but needs no unique columns. The parent's affinity and collation decide. */
 function orphansQuery(table: string, parent: string, key: KeyColumn[]): string {
-  const quoted = (name: string) => `"${name.replaceAll('"', '""')}"`;
   const ours = key.map((column) => `child.${quoted(column[2])}`);
   const theirs = key.flatMap((column) => (column[3] === null ? [] : [`parent.${quoted(column[3])}`]));
   const conditions = ours.map((it) => `${it} NOT NULL`);

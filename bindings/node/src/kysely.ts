@@ -3,7 +3,7 @@
 import * as kysely from "kysely";
 import { type Client, checkClient, type Executor, type Transaction } from "./client.js";
 import { misuse } from "./errors.js";
-import type { InArgs } from "./format.js";
+import { type InArgs, quoted } from "./format.js";
 
 /** Holds a session only during a transaction. Each use gets a new object. */
 class Connection implements kysely.DatabaseConnection {
@@ -40,7 +40,7 @@ const modeOf = (settings: kysely.TransactionSettings) => (settings.accessMode ==
 const connectionOf = <DB>(db: kysely.Kysely<DB>) => db.getExecutor().provideConnection(async (it) => it as Connection);
 
 async function onSavepoint(connection: Connection, command: string, name: string): Promise<void> {
-  await connection.executeQuery(kysely.CompiledQuery.raw(`${command} "${name.replaceAll('"', '""')}"`));
+  await connection.executeQuery(kysely.CompiledQuery.raw(`${command} ${quoted(name)}`));
 }
 
 class Adapter extends kysely.SqliteAdapter {

@@ -8,7 +8,7 @@ import libdqlitepy
 
 PACKAGE = Path(libdqlitepy.__file__).parent
 LAYERS = [
-    ["errors", "_library", "_native", "_values", "_steps", "_columns", "_row"],
+    ["errors", "_library", "_native", "_values", "_steps", "_columns", "_row", "_quoting"],
     ["_binding"],
     ["_sql"],
     ["_turns"],

@@ -1,4 +1,5 @@
-//! Splits SQL into tokens where SQLite does, except that each byte of an operator is a token of its own.
+//! Splits SQL into tokens where SQLite does, except that each byte of an operator is a token of its own. Also quotes
+//! texts and names.
 //!
 //! The tokenizer is lazy, allocates nothing, and accepts any bytes. A quote or comment that is not closed reaches to the end.
 
@@ -160,6 +161,16 @@ pub fn missing_end(token: &[u8]) -> Option<&[u8]> {
     }
 }
 
+/// Returns a string literal with this content. SQLite ends a statement at a NUL, so it refuses a literal that has one.
+pub fn quoted_text(text: &str) -> String {
+    format!("'{}'", text.replace('\'', "''"))
+}
+
+/// Returns a name in double quotes.
+pub fn quoted_identifier(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}
+
 /// Returns the content of a string or a quoted name, and any other token as it is. Returns None if a quote is not closed.
 pub fn unquoted(token: &[u8]) -> Option<Vec<u8>> {
     missing_end(token).is_none().then(|| content(token).collect())
@@ -253,4 +264,22 @@ fn is_name(b: u8) -> bool {
         table
     };
     IS_NAME[usize::from(b)]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_quoted_text_or_name_is_one_token_with_that_content() {
+        for text in ["", "'", "\"", "''\"\"", "a'; --", "\\\"]`\né"] {
+            for (class, sql) in [
+                (Class::String, quoted_text(text)),
+                (Class::Quoted, quoted_identifier(text)),
+            ] {
+                assert_eq!(first(sql.as_bytes()), Some((class, sql.len())));
+                assert_eq!(unquoted(sql.as_bytes()).as_deref(), Some(text.as_bytes()));
+            }
+        }
+    }
 }

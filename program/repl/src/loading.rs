@@ -3,6 +3,7 @@
 use dqlitepy::ForeignKeys;
 use dqlitepy_base::failure::Result;
 use dqlitepy_base::terminal::{Running, warn};
+use dqlitepy_common::sql::quoted_text;
 use dqlitepy_connect::text_rows;
 
 use crate::shell::Shell;
@@ -53,10 +54,7 @@ impl Loading {
             shell.applied.commit();
         }
         for table in &self.unchecked {
-            let sql = format!(
-                "SELECT count(*) FROM pragma_foreign_key_check('{}')",
-                table.replace('\'', "''")
-            );
+            let sql = format!("SELECT count(*) FROM pragma_foreign_key_check({})", quoted_text(table));
             match shell.texts(&sql).map(|rows| rows.concat()) {
                 Ok(count) if count == "0" => {}
                 Ok(count) => warn(&format!(

@@ -1,6 +1,7 @@
 //! Lists the tables, indexes, views and triggers that must be created to import a SQLite file.
 
-use crate::db::handles::session::quoted;
+use dqlitepy_common::sql::quoted_identifier;
+
 use crate::engine::sqlite::SqliteFile;
 use crate::error::{Error, Result};
 
@@ -68,7 +69,7 @@ impl Plan {
 
 impl Table {
     fn read(file: &SqliteFile, object: Object) -> Result<Self> {
-        let table = quoted(&object.name);
+        let table = quoted_identifier(&object.name);
         let rows = file.number(&format!("SELECT count(*) FROM {table}"))?;
         Ok(Self {
             columns: columns(file, &table)?,
@@ -78,7 +79,11 @@ impl Table {
     }
 
     pub(super) fn select(&self) -> String {
-        format!("SELECT {} FROM {}", self.columns.join(", "), quoted(&self.object.name))
+        format!(
+            "SELECT {} FROM {}",
+            self.columns.join(", "),
+            quoted_identifier(&self.object.name)
+        )
     }
 
     /// Returns the number of rows per INSERT. Rows are batched because the overhead of one statement equals the cost of inserting
@@ -94,7 +99,7 @@ impl Table {
         let values: Vec<&str> = as_blob.iter().map(value).collect();
         format!(
             "INSERT INTO {} ({}) VALUES {}",
-            quoted(&self.object.name),
+            quoted_identifier(&self.object.name),
             self.columns.join(", "),
             vec![format!("({})", values.join(", ")); rows].join(", ")
         )
@@ -116,7 +121,7 @@ fn columns(file: &SqliteFile, table: &str) -> Result<Vec<String>> {
         }
         // Others are computed.
         if found.integer(6)? == 0 {
-            columns.push(quoted(&name));
+            columns.push(quoted_identifier(&name));
         }
         all.push(name);
     }

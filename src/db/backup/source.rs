@@ -1,7 +1,8 @@
 //! Opens the SQLite file to restore from, checks it for corruption, and converts it to 4096-byte pages if necessary.
 
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, absolute};
+
+use dqlitepy_common::sql::quoted_text;
 
 use crate::db::backup::Watch;
 use crate::db::backup::check::{Checked, check};
@@ -53,10 +54,10 @@ impl Source {
         let scratch = scratch_for(path)?;
         // An absolute name is never taken for a URI, and a literal of doubled quotes stays text.
         let name = absolute(scratch.path()).map_err(|error| Error::internal(error.to_string()))?;
-        let name = String::from_utf8_lossy(name.as_os_str().as_bytes()).replace('\'', "''");
+        let name = quoted_text(&name.to_string_lossy());
         // With writable_schema, which the check may have set, the copy would silently lack tables that cannot be parsed.
         let convert =
-            format!("COMMIT; PRAGMA writable_schema = RESET; PRAGMA page_size = {PAGE_SIZE}; VACUUM INTO '{name}'");
+            format!("COMMIT; PRAGMA writable_schema = RESET; PRAGMA page_size = {PAGE_SIZE}; VACUUM INTO {name}");
         watch.over(file, || file.run(&convert)).map_err(|error| match error.kind() {
             Kind::Invalid => error.with(
                 "the file's pages have to be converted to 4096 bytes: run \"PRAGMA page_size = 4096; VACUUM INTO 'copy.db'\" \

@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
+use dqlitepy_common::sql::quoted_identifier;
 use parking_lot::{Mutex, ReentrantMutex};
 
 use crate::client::{Client, Conn, Connector, ReadIndex, WakeSlot};
@@ -300,15 +301,15 @@ impl SharedSession {
     }
 
     pub(crate) fn savepoint(&self, name: &str) -> Result<()> {
-        self.run(&format!("SAVEPOINT {}", quoted(name)))
+        self.run(&format!("SAVEPOINT {}", quoted_identifier(name)))
     }
 
     pub(crate) fn release(&self, name: &str) -> Result<()> {
-        self.run(&format!("RELEASE {}", quoted(name)))
+        self.run(&format!("RELEASE {}", quoted_identifier(name)))
     }
 
     pub(crate) fn rollback_to(&self, name: &str) -> Result<()> {
-        self.run(&format!("ROLLBACK TO {}", quoted(name)))
+        self.run(&format!("ROLLBACK TO {}", quoted_identifier(name)))
     }
 
     fn run(&self, sql: &str) -> Result<()> {
@@ -369,11 +370,6 @@ impl Drop for SharedSession {
         // A statement or rows may have kept it until now.
         self.close();
     }
-}
-
-/// Quotes a name as an SQL identifier.
-pub(crate) fn quoted(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
 }
 
 fn millis(time: Duration) -> u64 {

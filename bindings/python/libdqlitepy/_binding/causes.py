@@ -5,6 +5,8 @@ from __future__ import annotations
 import sqlite3
 from contextlib import suppress
 
+from libdqlitepy._quoting import quoted_identifier
+
 # SQLite's texts for the codes that the extension returns.
 _VAGUE_ERRORS = ("disk I/O error", "unable to open database file", "database or disk is full")
 
@@ -25,7 +27,7 @@ def ask_extension(connection: sqlite3.Connection, pragma: str) -> str:
 def attached_to(connection: sqlite3.Connection) -> list[str]:
     """Returns the quoted names of the attached databases, which follow main (0) and temp (1)."""
     rows = sqlite3.Cursor(connection).execute("PRAGMA database_list").fetchall()
-    return ['"{}"'.format(_as_text(row[1]).replace('"', '""')) for row in rows if row[0] >= 2]
+    return [quoted_identifier(_as_text(row[1])) for row in rows if row[0] >= 2]
 
 
 def _as_text(value: object) -> str:

@@ -10,6 +10,8 @@ from typing import Any
 
 from sqlalchemy import exc
 
+from libdqlitepy._quoting import quoted_identifier
+
 Trigger = tuple[str, str]  # the trigger's name and its table's name
 
 _ALL = "SELECT name, tbl_name FROM sqlite_schema WHERE type = 'trigger' ORDER BY name"
@@ -55,5 +57,5 @@ def _refusal(triggers: list[Trigger], remedy: str) -> exc.InvalidRequestError:
 
 
 def _ends_with_table(statement: str, table: str) -> bool:
-    spellings = table, '"' + table.replace('"', '""') + '"'
+    spellings = table, quoted_identifier(table)
     return statement.rstrip().lower().endswith(tuple(before + name.lower() for before in " ." for name in spellings))

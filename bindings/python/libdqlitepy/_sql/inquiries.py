@@ -8,6 +8,7 @@ from itertools import groupby
 from typing import NamedTuple, TypeVar
 
 from libdqlitepy import errors
+from libdqlitepy._quoting import quoted_identifier
 from libdqlitepy._sql.statement import Statement, Target, says_fail
 from libdqlitepy._values import Values
 
@@ -67,20 +68,18 @@ def _check_keys(sql: str, parameters: Sequence[object]) -> Inquiry[list[str] | N
 
 def _orphans_query(table: str, parent: str, columns: list[tuple[str, str]]) -> str:
     """Finds what foreign_key_check does, but needs no unique columns. The parent's affinity and collation decide."""
-    keys = [f"child.{_quoted(ours)}" for ours, _ in columns]
+    keys = [f"child.{quoted_identifier(ours)}" for ours, _ in columns]
     conditions = [f"{key} NOT NULL" for key in keys]
     if all(theirs is not None for _, theirs in columns):
         # IN always uses an index. A join reads the parent once per row if ANALYZE saw that table when it was small.
         # coalesce hides the child's affinity and collation. Unlike NOT IN, CASE does not search the parent for NULLs.
         sought = ", ".join(f"coalesce({key}, NULL)" for key in keys)
-        present = ", ".join(f"parent.{_quoted(theirs)}" for _, theirs in columns)
-        conditions.append(f"CASE WHEN ({sought}) IN (SELECT {present} FROM main.{_quoted(parent)} AS parent) THEN 0 ELSE 1 END")
+        present = ", ".join(f"parent.{quoted_identifier(theirs)}" for _, theirs in columns)
+        parents = f"SELECT {present} FROM main.{quoted_identifier(parent)} AS parent"
+        conditions.append(f"CASE WHEN ({sought}) IN ({parents}) THEN 0 ELSE 1 END")
     value = " || ' ' || ".join(map(_VALUE.format, keys))
-    return f"SELECT {value}, count(*) FROM main.{_quoted(table)} AS child WHERE {' AND '.join(conditions)} GROUP BY 1"
-
-
-def _quoted(name: str) -> str:
-    return '"' + name.replace('"', '""') + '"'
+    children = f"main.{quoted_identifier(table)} AS child"
+    return f"SELECT {value}, count(*) FROM {children} WHERE {' AND '.join(conditions)} GROUP BY 1"
 
 
 def _count_new(before: Orphans, after: Orphans) -> Counter[str]:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from libdqlitepy._binding.causes import add_cause, ask, require_replicated
 from libdqlitepy._binding.extension import register_vfs
+from libdqlitepy._quoting import quoted_identifier
 from libdqlitepy.monitoring import _print_warnings
 from libdqlitepy.sqlite3._transactions import Transactions
 from libdqlitepy.sqlite3._uri import IN_MEMORY, Name, uri_of
@@ -104,7 +105,7 @@ class Connection(Transactions):
     if sys.version_info >= (3, 11):
 
         def deserialize(self, data: Any, /, *, name: str = "main") -> None:
-            if ask(self, '"{}".dqlitepy_database'.format(name.replace('"', '""'))):
+            if ask(self, f"{quoted_identifier(name)}.dqlitepy_database"):
                 raise sqlite3.NotSupportedError(
                     "deserialize() would put a database in this process's memory in the place of the replicated one: "
                     "call it on a connection to :memory:, and copy that with backup()"

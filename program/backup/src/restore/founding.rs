@@ -18,6 +18,7 @@ use dqlitepy::{Connection as Session, Node, RestoreMode, Role};
 use dqlitepy_base::failure::{Cause, Failure, Result};
 use dqlitepy_common::reserved::CLAIM_SCHEMA;
 use dqlitepy_common::secret::Secret;
+use dqlitepy_common::sql::quoted_text;
 
 use super::plan::Choice;
 use super::{files, first_start, folder, successor};
@@ -83,11 +84,6 @@ pub struct Member<'a> {
     pub needs_files: bool,
     /// Is called again and again during the restore, and returns false to cancel it.
     pub proceed: &'a dyn Fn() -> bool,
-}
-
-/// Quotes a text for SQL.
-fn literal(text: &str) -> String {
-    format!("'{}'", text.replace('\'', "''"))
 }
 
 impl FirstStart {
@@ -175,7 +171,7 @@ impl FirstStart {
                     // If several members try, the first one wins.
                     let sql = format!(
                         "BEGIN IMMEDIATE; CREATE TABLE IF NOT EXISTS owner AS SELECT {} AS address; {CLAIM_SCHEMA}; COMMIT",
-                        literal(address)
+                        quoted_text(address)
                     );
                     databases::open(member.connection, CLAIM_DATABASE)?.execute_batch(&sql)?;
                     continue;
@@ -355,12 +351,15 @@ fn restore(origin: &Origin, member: &Member<'_>, claim: &Session) -> Result<()> 
                 "a client has written to {database} before the cluster was ready, and its writes are not overwritten"
             )));
         }
-        claim.execute_batch(&format!("INSERT OR IGNORE INTO begun VALUES ({})", literal(database)))?;
+        claim.execute_batch(&format!(
+            "INSERT OR IGNORE INTO begun VALUES ({})",
+            quoted_text(database)
+        ))?;
         let restored = session.restore_with(file.path(), RestoreMode::IntoEmpty, |_, _| (member.proceed)());
         if let Err(failure) = restored.map_err(Failure::from) {
             // Unless the outcome is unknown, later content can only come from a client.
             if failure.cause != Cause::Unknown {
-                let _ = claim.execute_batch(&format!("DELETE FROM begun WHERE name = {}", literal(database)));
+                let _ = claim.execute_batch(&format!("DELETE FROM begun WHERE name = {}", quoted_text(database)));
             }
             return Err(failure);
         }
@@ -419,7 +418,7 @@ fn record_options(claim: &Session, options: &str, complete: &[String]) -> Result
         ))),
         _ => Ok(claim.execute_batch(&format!(
             "BEGIN IMMEDIATE; DELETE FROM origin; INSERT INTO origin VALUES ({}); COMMIT",
-            literal(options)
+            quoted_text(options)
         ))?),
     }
 }

@@ -8,4 +8,4 @@ mod text;
 
 pub use format::{Format, Mode};
 pub use printer::{Printer, values_of};
-pub use text::{for_terminal, identifier, quoted_identifier};
+pub use text::{for_terminal, identifier};

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use dqlitepy_common::sql::{quoted_identifier, quoted_text};
 use unicode_width::UnicodeWidthChar;
 
 /// Returns true for characters that could mislead a terminal or a reader: control characters and those that change the
@@ -98,7 +99,7 @@ fn literal_without(bytes: &[u8], escapes: &[Escape]) -> Vec<u8> {
         let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         return format!("CAST(X'{hex}' AS TEXT)").into_bytes();
     };
-    let mut quoted = format!("'{}'", text.replace('\'', "''"));
+    let mut quoted = quoted_text(text);
     let used = escapes.iter().filter(|(c, _)| text.contains(*c));
     let calls: Vec<(char, String)> = used.map(|(c, names)| (*c, unused(bytes, *names))).collect();
     for (c, name) in calls {
@@ -126,11 +127,6 @@ pub fn identifier(name: &str) -> String {
         return name.to_owned();
     }
     quoted_identifier(name)
-}
-
-/// An identifier in quotes.
-pub fn quoted_identifier(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
 }
 
 /// The keywords of SQLite (https://sqlite.org/lang_keywords.html).

@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher, Hash, RandomState};
 
 use dqlitepy_base::failure::{Failure, Result};
-use dqlitepy_base::output::quoted_identifier;
+use dqlitepy_common::sql::quoted_identifier;
 use dqlitepy_rows::{Database, Encoding, Kind, Schema, Value, schema_text};
 
 use crate::render::sql::{describe, literal};

@@ -1,7 +1,8 @@
 //! Writes values as literals, and a changed row as statements.
 
 use dqlitepy_base::failure::{Failure, Result};
-use dqlitepy_base::output::{identifier, quoted_identifier};
+use dqlitepy_base::output::identifier;
+use dqlitepy_common::sql::{quoted_identifier, quoted_text};
 use dqlitepy_rows::{Change, Encoding, KeyPart, Row, Table, Value, schema_text};
 
 /// A text with more control characters is written in hex, because SQLite limits the depth of expressions.
@@ -18,15 +19,14 @@ pub(crate) fn literal(value: &Value, encoding: Encoding) -> String {
             literal(&Value::InvalidText(encoding.encode(text)), encoding)
         }
         Value::Text(text) => {
-            let mut quoted = String::from("'");
-            for c in text.chars() {
-                match c {
-                    '\'' => quoted += "''",
-                    _ if needs_code(c) => quoted += &format!("' || char({}) || '", u32::from(c)),
-                    _ => quoted.push(c),
+            let mut quoted = String::new();
+            for c in quoted_text(text).chars() {
+                match needs_code(c) {
+                    true => quoted += &format!("' || char({}) || '", u32::from(c)),
+                    false => quoted.push(c),
                 }
             }
-            quoted + "'"
+            quoted
         }
         Value::InvalidText(bytes) => format!("CAST(x'{}' AS TEXT)", hex(bytes)),
         Value::Blob(bytes) => format!("x'{}'", hex(bytes)),

@@ -1,7 +1,7 @@
 //! Writes the SQL conditions that hold if a database has what the script expects.
 
 use dqlitepy_base::failure::Result;
-use dqlitepy_base::output::quoted_identifier;
+use dqlitepy_common::sql::quoted_identifier;
 use dqlitepy_rows::{Database, Encoding, Kind, Object, Row, Table, schema_text};
 
 use super::output::Output;

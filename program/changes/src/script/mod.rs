@@ -10,8 +10,8 @@ mod virtual_tables;
 use std::io::{BufRead, BufReader, BufWriter, Seek, Write};
 
 use dqlitepy_base::failure::{Failure, Result};
-use dqlitepy_base::output::quoted_identifier;
 use dqlitepy_base::terminal::warn;
+use dqlitepy_common::sql::quoted_identifier;
 use dqlitepy_rows::{Comparison, Database, Kind, Matching, Object, Schema, Table, TablePair, Value, schema_text};
 
 use crate::render::sql::{Edit, exact_literal};

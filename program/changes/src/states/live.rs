@@ -6,7 +6,7 @@
 use dqlitepy::{Connection as Session, ValueRef};
 use dqlitepy_backup::cluster::databases::{has_content, listed_in};
 use dqlitepy_base::failure::{Failure, Result};
-use dqlitepy_base::output::quoted_identifier;
+use dqlitepy_common::sql::quoted_identifier;
 use dqlitepy_connect::{self as connect, Connection, text_rows};
 use dqlitepy_folder::{CATALOG, live_paths};
 use dqlitepy_rows::{Encoding, Schema, Value, schema_text};

@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 
 use dqlitepy_base::failure::{Failure, Result};
-use dqlitepy_base::output::quoted_identifier;
+use dqlitepy_common::sql::quoted_identifier;
 use dqlitepy_rows::{Change, Row, Table};
 
 use super::list::List;

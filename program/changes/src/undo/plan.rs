@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 
 use dqlitepy_base::failure::{Failure, Result};
-use dqlitepy_base::output::quoted_identifier;
+use dqlitepy_common::sql::quoted_identifier;
 use dqlitepy_rows::schema_text::readable;
 use dqlitepy_rows::{Change, Object, Row, Schema, Table, Value};
 

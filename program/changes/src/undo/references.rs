@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use dqlitepy_base::failure::{Failure, Result};
-use dqlitepy_base::output::quoted_identifier;
+use dqlitepy_common::sql::quoted_identifier;
 use dqlitepy_rows::{Schema, Table, Value, schema_text};
 
 use super::list::List;

@@ -4,11 +4,12 @@ use std::io::Write;
 
 use dqlitepy::{Connection as Session, ValueRef};
 use dqlitepy_base::failure::{Failure, Result, output_failed};
-use dqlitepy_base::output::{identifier, quoted_identifier, values_of};
+use dqlitepy_base::output::{identifier, values_of};
 use dqlitepy_base::terminal::{Bar, Running, Sink, Unit};
+use dqlitepy_common::sql::{quoted_identifier, quoted_text};
 use dqlitepy_connect::text_rows;
 
-use super::schema::{end, matches, repeatable, text};
+use super::schema::{end, matches, repeatable};
 use crate::shell::Shell;
 
 pub(super) fn dump(shell: &mut Shell, words: &[String]) -> Result<()> {
@@ -70,7 +71,7 @@ fn write(session: &Session, wanted: &str, sink: &mut Sink) -> Result<()> {
                 if !std::mem::replace(&mut virtual_tables, true) {
                     put(b"PRAGMA writable_schema=ON;\n")?;
                 }
-                let [name, sql] = [text(name), text(sql)];
+                let [name, sql] = [quoted_text(name), quoted_text(sql)];
                 put(format!(
                     "INSERT INTO sqlite_schema(type,name,tbl_name,rootpage,sql)VALUES('table',{name},{name},0,{sql});\n"
                 )
@@ -143,7 +144,10 @@ fn write_rows(
     progress: &mut dyn FnMut(u64) -> bool,
 ) -> Result<()> {
     const STEP: u64 = 256;
-    let columns = text_rows(session, &format!("SELECT name FROM pragma_table_info({})", text(name)))?;
+    let columns = text_rows(
+        session,
+        &format!("SELECT name FROM pragma_table_info({})", quoted_text(name)),
+    )?;
     if columns.is_empty() {
         return Err(Failure::new(format!(
             "the name of table {name} is not UTF-8. What to do: copy the database with .backup"

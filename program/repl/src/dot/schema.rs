@@ -1,16 +1,12 @@
 //! Commands that list the tables, indexes and statements of a schema.
 
 use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_common::sql::quoted_text;
 use dqlitepy_connect::text_rows;
 
 use super::arguments::Arguments;
 use crate::shell::Shell;
 use crate::sql::Splitter;
-
-/// Quotes a text as an SQL literal.
-pub(super) fn text(value: &str) -> String {
-    format!("'{}'", value.replace('\'', "''"))
-}
 
 /// A condition on a name: GLOB where the pattern has its characters, else LIKE, as in sqlite3.
 pub(super) fn matches(column: &str, pattern: &str) -> String {
@@ -19,7 +15,7 @@ pub(super) fn matches(column: &str, pattern: &str) -> String {
     } else {
         "LIKE"
     };
-    format!("{column} {operator} {}", text(pattern))
+    format!("{column} {operator} {}", quoted_text(pattern))
 }
 
 pub(super) fn tables(shell: &mut Shell, words: &[String]) -> Result<()> {
@@ -94,7 +90,7 @@ pub(super) fn schema(shell: &mut Shell, words: &[String]) -> Result<()> {
         text.push_str(&repeatable(sql));
         if kind == "view" {
             // A view whose tables are gone has no columns.
-            let columns = shell.texts(&format!("SELECT name FROM pragma_table_info({})", self::text(name)));
+            let columns = shell.texts(&format!("SELECT name FROM pragma_table_info({})", quoted_text(name)));
             if let Ok(columns) = columns {
                 let columns: Vec<String> = columns
                     .iter()

@@ -6,6 +6,8 @@
 
 use std::time::Instant;
 
+use dqlitepy_common::sql::quoted_text;
+
 use super::Connection;
 use super::cascade::{CHOOSE, Dropping, OLD_LEADER};
 use crate::db::session::Attempt;
@@ -58,8 +60,8 @@ impl Connection {
     fn is_parent(&mut self, table: &str, deadline: Instant) -> Attempt<bool> {
         let sql = format!(
             "SELECT count(*) FROM pragma_table_list AS t, pragma_foreign_key_list(t.name, t.schema) AS k \
-             WHERE k.[table] = '{}' COLLATE NOCASE",
-            table.replace('\'', "''")
+             WHERE k.[table] = {} COLLATE NOCASE",
+            quoted_text(table)
         );
         Ok(self.integers(&sql, deadline)? != [0])
     }

@@ -2,12 +2,11 @@
 
 use dqlitepy::Connection as Session;
 use dqlitepy_base::failure::Result;
-use dqlitepy_base::output::quoted_identifier;
 use dqlitepy_base::terminal::warn;
+use dqlitepy_common::sql::{quoted_identifier, quoted_text};
 use dqlitepy_connect::text_rows;
 
 use super::header::Layout;
-use crate::dot::schema::text;
 
 /// The meaning of an empty field that may stand for NULL.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,7 +58,7 @@ pub(super) fn describe(session: &Session, table: &str, layout: &Layout, last_emp
             ifnull((SELECT name FROM pragma_table_info(k.[table]) \
                 WHERE ifnull(name = k.[to] COLLATE NOCASE, pk = k.seq + 1)), '') \
          FROM pragma_table_info({0}) AS c LEFT JOIN pragma_foreign_key_list({0}) AS k ON k.[from] = c.name",
-        text(table)
+        quoted_text(table)
     );
     for row in text_rows(session, &sql)? {
         let [name, declared, is_optional, is_enforced, parent, key] = row.as_slice() else {

@@ -2,8 +2,8 @@
 
 use dqlitepy::{Connection as Session, Statement};
 use dqlitepy_base::failure::Result;
-use dqlitepy_base::output::quoted_identifier;
 use dqlitepy_base::terminal::{Bar, Unit, warn};
+use dqlitepy_common::sql::quoted_identifier;
 
 use super::column::{Column, Empty};
 use super::header::Layout;

@@ -2,9 +2,9 @@
 
 use dqlitepy::{Connection as Session, ForeignKeys};
 use dqlitepy_base::failure::Result;
+use dqlitepy_common::sql::quoted_text;
 use dqlitepy_connect::text_rows;
 
-use crate::dot::schema::text;
 use crate::sql::has_keyword;
 
 /// Runs `insert` as a whole. Returns false, and changes nothing, if the table refuses a row or a parent is missing at the end.
@@ -44,7 +44,7 @@ pub(super) fn load(session: &Session, table: &str, insert: impl FnOnce() -> dqli
 fn without_keys(session: &Session, table: &str, insert: impl FnOnce() -> dqlitepy::Result<()>) -> Result<bool> {
     let check = format!(
         "SELECT quote(rowid), fkid FROM pragma_foreign_key_check({})",
-        text(table)
+        quoted_text(table)
     );
     let orphans_before = text_rows(session, &check)?;
     session.set_foreign_keys(ForeignKeys::Off)?;
@@ -64,7 +64,7 @@ fn may_start_actions(session: &Session, table: &str) -> Result<bool> {
     let sql = format!(
         "SELECT type, sql FROM (SELECT * FROM sqlite_master UNION ALL SELECT * FROM sqlite_temp_master) \
          WHERE type <> 'index' AND tbl_name = {} COLLATE NOCASE",
-        text(table)
+        quoted_text(table)
     );
     Ok(text_rows(session, &sql)?.iter().any(|row| match row.as_slice() {
         [kind, sql] => has_keyword(sql.as_bytes(), if kind == "trigger" { "insert" } else { "replace" }),

@@ -13,10 +13,9 @@ mod records;
 mod request;
 
 use dqlitepy_base::failure::{Cause, Failure, Result};
-use dqlitepy_base::output::quoted_identifier;
 use dqlitepy_base::terminal::{Running, warn};
+use dqlitepy_common::sql::{quoted_identifier, quoted_text};
 
-use super::schema::text;
 use crate::shell::Shell;
 use dialect::Survey;
 use header::Layout;
@@ -30,7 +29,7 @@ pub(super) fn import(shell: &mut Shell, words: &[String]) -> Result<()> {
     let (path, table, session) = (&request.path, &request.table, &shell.session);
     let mut input = Input::open(path)?;
     let _running = Running::session(session);
-    let existing = shell.texts(&format!("SELECT name FROM pragma_table_info({})", text(table)))?;
+    let existing = shell.texts(&format!("SELECT name FROM pragma_table_info({})", quoted_text(table)))?;
     let (survey, layout) = examine(&mut input, &request, &existing).map_err(|failure| {
         let joint = if failure.cause == Cause::BadLine { "," } else { ":" };
         Failure {

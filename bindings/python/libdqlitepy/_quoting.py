@@ -1,0 +1,5 @@
+"""Quotes names for SQL."""
+
+
+def quoted_identifier(name: str) -> str:
+    return '"' + name.replace('"', '""') + '"'
