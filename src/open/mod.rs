@@ -115,7 +115,6 @@ fn settings_of(uri: &mut Uri) -> Result<Settings> {
              or dqlitepy_session_restrict in C (docs/using/restrictions.md)",
         ));
     }
-    // The Python package recognizes this list by its end.
     let known = Settings::keys()
         .filter(|key| *key != "fence")
         .chain(["extensions"])

@@ -238,3 +238,17 @@ fn the_program_does_not_search_messages() {
         }
     }
 }
+
+/// A search in that text would also find a name in a help text, in another metric, or as a part of a longer name.
+#[test]
+fn the_program_asks_for_the_text_of_metrics_only_to_serve_it() {
+    for folder in crate_sources().iter().filter(|it| it.starts_with("program/")) {
+        for (name, code) in code_in(folder) {
+            let serves = folder == "program/serve/src" && name == "service.rs";
+            assert!(
+                serves || !code.contains("MetricsFormat::Prometheus"),
+                "{folder}/{name}: read the JSON"
+            );
+        }
+    }
+}

@@ -211,6 +211,39 @@ def test_django(case, address, tmp_path):
     assert run_python(SITE + CASES[case], address, str(chosen_seed(1)), cwd=tmp_path) == (0, "", "")
 
 
+def test_a_refusal_is_recognized_by_its_code(address, tmp_path):
+    case = """
+from django.db import OperationalError
+from libdqlitepy.django import base
+base.cause_of = lambda _: "other words"
+
+def errors(sql="INSERT INTO t VALUES (1)"):
+    "Returns the names of the exceptions with the attribute that Python 3.11 has added, and without it."
+    names = []
+    for has_code in True, False:
+        try:
+            with connection.wrap_database_errors:
+                try:
+                    sqlite3.Cursor(connection.connection).execute(sql)
+                except sqlite3.Error as error:
+                    has_code or vars(error).pop("sqlite_errorcode", None)
+                    raise
+        except OperationalError as error:
+            names.append(type(error).__name__)
+    return names
+
+run("CREATE TABLE t (a)")
+with lease("job", seconds=600):
+    run("PRAGMA query_only = 1")
+    assert errors() == ["OperationalError"] * 2
+    run("PRAGMA query_only = 0")
+    revoke()
+    assert errors() == ["LeaseLostError"] * 2
+    assert errors("SELECT * FROM missing") == ["OperationalError"] * 2
+"""
+    assert run_python(SITE + case, address, cwd=tmp_path) == (0, "", "")
+
+
 @pytest.mark.long
 @pytest.mark.xfail(strict=True, raises=AssertionError, reason="docs/reference/dangers.md")
 def test_a_schedulers_other_jobs_write_after_a_block(address, tmp_path):

@@ -47,6 +47,20 @@ def test_the_error_names_the_mistake(keys, mistake, message):
     assert os.listdir() == []
 
 
+def test_a_misspelt_option_gets_the_list_of_options_whatever_the_library_says(keys, monkeypatch):
+    def refusal(path="app.db", **mistake):
+        with pytest.raises(db.ProgrammingError) as refused:
+            db.open(path, **keys | mistake)
+        return str(refused.value)
+
+    hint = "also has the arguments timeout, busy_timeout, autocommit"
+    assert hint in refusal(autocomit=True)
+    assert hint in refusal("file:app.db?autocommit=yes")
+    assert hint not in refusal(voters=0)
+    monkeypatch.setattr("libdqlitepy._library.taken", lambda _: "other words")
+    assert re.match(f"other words.*{hint}", refusal(autocomit=True))
+
+
 def test_a_node_in_a_directory_with_a_blank_still_opens(keys, owner):
     owner.kill()
     os.rename("data", "data ")

@@ -29,6 +29,7 @@ pub use observer::serve_status;
 pub use options::{Serve, ServerOptions, StorageMode, listening_address};
 pub use server::Server;
 pub use service::{Service, lock};
+pub use status::has_database;
 
 /// The exit code after which a restart does not help.
 pub const NEEDS_OPERATOR: i32 = 78;

@@ -57,6 +57,7 @@ impl Database {
         let file = settings.and_then(|settings| File::open(settings, is_read_only));
         let inner = Box::new(Inner {
             last_error: file.as_ref().err().map(ToString::to_string).unwrap_or_default(),
+            last_code: code::OK,
             warning: warning_about(names.path()),
             outcomes: Outcomes::default(),
             is_writing: false,

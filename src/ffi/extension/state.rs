@@ -40,6 +40,8 @@ pub(super) struct Inner {
     pub(super) names: Names,
     pub(super) generation: u64,
     pub(super) last_error: String,
+    /// The code that SQLite got for `last_error`, for drivers that hide extended codes.
+    pub(super) last_code: c_int,
     pub(super) warning: String,
     pub(super) outcomes: Outcomes,
     pub(super) is_writing: bool,
@@ -108,7 +110,7 @@ impl Inner {
     }
 
     pub(super) fn fail(&mut self, code: c_int, error: &Error) -> c_int {
-        self.last_error = error.to_string();
+        (self.last_error, self.last_code) = (error.to_string(), code);
         if [code::IOERR, code::FULL, code::CANTOPEN].contains(&(code & 0xff)) {
             exchange_new_error(self.last_error.clone());
         }
@@ -159,6 +161,10 @@ impl Inner {
     pub(super) fn pragma(&mut self, name: &str, value: Option<&str>) -> Answer<'_> {
         if name.eq_ignore_ascii_case("dqlitepy_error") {
             return Answer::Text(&self.last_error);
+        }
+        if name.eq_ignore_ascii_case("dqlitepy_error_code") {
+            self.answer = self.last_code.to_string();
+            return Answer::Text(&self.answer);
         }
         if name.eq_ignore_ascii_case("dqlitepy_warning") {
             return Answer::Text(&self.warning);

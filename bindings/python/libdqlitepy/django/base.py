@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import sqlite3
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import cached_property
 from types import TracebackType
 from typing import Any
@@ -21,13 +22,14 @@ from django.db.transaction import TransactionManagementError
 from django.db.utils import DatabaseErrorWrapper
 
 from libdqlitepy import register_vfs
-from libdqlitepy._binding.causes import add_cause, cause_of, require_replicated
+from libdqlitepy._binding.causes import add_cause, ask, cause_of, require_replicated
 from libdqlitepy.django.client import DatabaseClient
 from libdqlitepy.django.creation import DatabaseCreation
 from libdqlitepy.django.grants import OUTSIDE_THE_BLOCK, Grant, grants_of, ties
 from libdqlitepy.django.leases import LeaseLostError
 from libdqlitepy.django.options import extension_options
 
+_FENCED_OFF = 1032  # SQLITE_READONLY_DBMOVED, with which the extension reports the refusal of a fence
 _TRANSACTION_MODES = ("DEFERRED", "EXCLUSIVE", "IMMEDIATE")
 # Django before 5.1 lacks the options transaction_mode and init_command, so this backend implements them there.
 _HAS_NEW_OPTIONS = django.VERSION >= (5, 1)
@@ -52,11 +54,22 @@ class ReplicatedConnection(sqlite3.Connection):
             raise
 
 
+def _is_fenced_off(error: BaseException | None, connection: sqlite3.Connection) -> bool:
+    if not isinstance(error, sqlite3.OperationalError):
+        return False
+    if hasattr(error, "sqlite_errorcode"):
+        return bool(error.sqlite_errorcode == _FENCED_OFF)
+    # Python 3.10 gives only SQLite's text for the primary code. The extension's last code alone may belong to an earlier error.
+    with suppress(sqlite3.Error):
+        return "readonly" in str(error) and ask(connection, "dqlitepy_error_code") == str(_FENCED_OFF)
+    return False
+
+
 class _ErrorsWithCause(DatabaseErrorWrapper):
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         connection = self.wrapper.connection
-        is_refusal = self.wrapper.fenced_by and isinstance(error, sqlite3.OperationalError) and "readonly" in str(error)
-        if is_refusal and connection and "lost its lease" in (cause := cause_of(connection)):
+        if self.wrapper.fenced_by and connection and _is_fenced_off(error, connection):
+            cause = cause_of(connection)
             if any(grant.has_ended for grant in self.wrapper.fenced_by):
                 cause += f". If this work has nothing to do with the lease, {OUTSIDE_THE_BLOCK}"
             raise LeaseLostError(cause) from error

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use dqlitepy::MetricsFormat;
 use dqlitepy_base::failure::{Cause, Failure, Result};
 use dqlitepy_cluster::leases::Right;
 use dqlitepy_folder::fence::LEASES;
+use dqlitepy_serve::has_database;
 
 use super::activity::Activity;
 use super::member::{Member, PATIENCE};
@@ -64,10 +64,7 @@ pub(super) fn is_active_elsewhere(member: &Member) -> Result<bool> {
 pub(super) fn watch(member: Member, found: impl Fn() + Send + 'static) -> Result<Periodic> {
     Periodic::start("run-mode", LOOK, move || {
         // The node's own list of databases spares an idle cluster the question.
-        if member
-            .node
-            .metrics(MetricsFormat::Prometheus)
-            .is_ok_and(|text| text.contains(LEASES))
+        if has_database(&member.node, LEASES)
             && member
                 .leases(PATIENCE)
                 .and_then(|it| it.is_one_instance())

@@ -57,14 +57,11 @@ pub(super) struct Databases {
 impl Databases {
     /// Lists the leader's databases, because a spare has none. Without a leader it lists this node's.
     pub(super) fn new(cluster: Option<&Cluster>, figures: &Figures) -> Self {
-        let own = figures.samples("database_bytes").iter().filter_map(|sample| {
-            let name = sample.labels.get("database")?.clone();
-            Some(Database {
-                path: cluster.and_then(|cluster| cluster.paths.path(&name)),
-                bytes: sample.value? as u64,
-                name,
-                ..Database::default()
-            })
+        let own = figures.databases().map(|(name, bytes)| Database {
+            path: cluster.and_then(|cluster| cluster.paths.path(name)),
+            bytes,
+            name: name.to_owned(),
+            ..Database::default()
         });
         let listed = cluster
             .and_then(|cluster| leader_of(&cluster.survey.members))

@@ -28,6 +28,11 @@ pub(super) struct Sample {
 #[derive(Debug, Default)]
 pub(super) struct Histogram(Vec<(f64, f64)>);
 
+/// Returns whether the node's own copy has this database. It asks no other member.
+pub fn has_database(node: &Node, name: &str) -> bool {
+    Figures::of(node).databases().any(|(it, _)| it == name)
+}
+
 impl Figures {
     pub(crate) fn of(node: &Node) -> Self {
         let text = node.metrics(MetricsFormat::Json).unwrap_or_default();
@@ -48,6 +53,12 @@ impl Figures {
     pub(crate) fn value(&self, name: &str) -> Option<f64> {
         let values = self.samples(name).iter().filter_map(|sample| sample.value);
         values.reduce(f64::max)
+    }
+
+    /// Returns the names of the node's own databases, and their sizes in bytes.
+    pub(super) fn databases(&self) -> impl Iterator<Item = (&str, u64)> {
+        let samples = self.samples("database_bytes").iter();
+        samples.filter_map(|it| Some((it.labels.get("database")?.as_str(), it.value? as u64)))
     }
 
     /// Returns a histogram's samples added up.
@@ -107,6 +118,15 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn only_the_list_of_databases_names_a_database() {
+        let family = |name| json!({ "help": "app", "samples": [{ "labels": { "database": name }, "value": 4096 }] });
+        let metrics =
+            json!({ "dqlitepy_node_database_bytes": family("old-app"), "dqlitepy_node_other": family("app") });
+        let figures = Figures::parse(&metrics.to_string()).unwrap();
+        assert_eq!(figures.databases().collect::<Vec<_>>(), [("old-app", 4096)]);
+    }
 
     #[test]
     fn quantiles_are_those_of_the_interval() {

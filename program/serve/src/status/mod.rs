@@ -25,6 +25,7 @@ use super::service::lock;
 use cache::Cache;
 use content::{Backup, Databases, Listing, ThisNode};
 pub(crate) use figures::Figures;
+pub use figures::has_database;
 use history::History;
 use members::Cluster;
 use rates::{Point, Rates};
