@@ -18,7 +18,7 @@ class Warning(Exception):  # noqa: A001 (PEP 249 names it so)
 
 
 class PortingWarning(RuntimeWarning):
-    """A difference from the module sqlite3 may have cost data. Since 0.6.0."""
+    """A difference from the module sqlite3 may have cost data."""
 
 
 class Error(Exception):
@@ -31,7 +31,7 @@ class Error(Exception):
     code: int = 0
     sqlite_errorcode: int = 0
     statement_index: int | None = None
-    """The position, from 0, of the statement that has made run_whole fail; None for other causes. Since 0.9.0."""
+    """The position, from 0, of the statement that has made run_whole fail; None for other causes."""
 
     @property
     def message(self) -> str:

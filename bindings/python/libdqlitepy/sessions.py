@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 
 class SessionInfo(NamedTuple):
-    """A client's connection to a member. Since 0.3."""
+    """A client's connection to a member."""
 
     id: int
     member: str
@@ -26,7 +26,7 @@ class SessionInfo(NamedTuple):
 
 
 class SessionList(NamedTuple):
-    """The sessions of all members that could list theirs. Since 0.3."""
+    """The sessions of all members that could list theirs."""
 
     sessions: list[SessionInfo]
     missing: dict[str, str]

@@ -172,14 +172,14 @@ impl Client {
         parse_json(&unsafe { text_output(|out| ffi::dqlitepy_client_status(self.handle, address.as_ptr(), out)) }?)
     }
 
-    /// Returns the metrics of the member at `address` as JSON. With TLS this needs a member's certificate. Since 0.10.
+    /// Returns the metrics of the member at `address` as JSON. With TLS this needs a member's certificate.
     pub fn member_metrics(&self, address: &str) -> Result<String> {
         let address = c_address(address)?;
         // SAFETY: the string lives through the call, which writes a string for us to free.
         unsafe { text_output(|out| ffi::dqlitepy_client_member_metrics(self.handle, address.as_ptr(), out)) }
     }
 
-    /// Like [`Self::status`], but the node also tests its disk with a synced write. Since 0.9.0.
+    /// Like [`Self::status`], but the node also tests its disk with a synced write.
     pub fn check(&self, address: &str) -> Result<serde_json::Value> {
         let address = c_address(address)?;
         // SAFETY: the string lives through the call, which writes a string for us to free.

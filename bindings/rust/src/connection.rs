@@ -13,7 +13,7 @@ use crate::statement::{Statement, count};
 use crate::tls::Tls;
 use crate::value::Value;
 
-/// The usual limit for [`Connection::set_replay`]: 1 MiB. Since 0.6.
+/// The usual limit for [`Connection::set_replay`]: 1 MiB.
 pub const REPLAY_LIMIT: u64 = ffi::REPLAY_LIMIT as u64;
 
 /// A connection to the leader with one database open. It follows the leadership when that changes.
@@ -23,7 +23,7 @@ pub struct Connection {
     pub(crate) session: u64,
 }
 
-/// Says which statements run without foreign keys (docs/using/sql.md). Since 0.6.
+/// Says which statements run without foreign keys (docs/using/sql.md).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 #[repr(i32)]
@@ -190,27 +190,27 @@ impl Connection {
     }
 
     /// Saves a round trip for each new SELECT with parameters if the leader is on another host, and for each new write inside a
-    /// transaction. [`prepare`](Self::prepare) then leaves the errors in the text to the first run. Since 0.4.
+    /// transaction. [`prepare`](Self::prepare) then leaves the errors in the text to the first run.
     pub fn set_deferred_prepare(&self, is_deferred: bool) -> Result<()> {
         // SAFETY: the function takes any numbers.
         check(unsafe { ffi::dqlitepy_session_set_deferred_prepare(self.session, is_deferred.into()) })
     }
 
-    /// Chooses which later statements run without foreign keys, also inside a transaction. Since 0.6.
+    /// Chooses which later statements run without foreign keys, also inside a transaction.
     pub fn set_foreign_keys(&self, mode: ForeignKeys) -> Result<()> {
         // SAFETY: the function takes any numbers.
         check(unsafe { ffi::dqlitepy_session_set_foreign_keys(self.session, mode as i32) })
     }
 
     /// Lets transactions with up to `limit` bytes of SQL and values survive a lost leader (docs/using/replay.md). [`REPLAY_LIMIT`]
-    /// is the usual limit, and `None` switches replay off. Fails inside a transaction. Since 0.6.
+    /// is the usual limit, and `None` switches replay off. Fails inside a transaction.
     pub fn set_replay(&self, limit: Option<u64>) -> Result<()> {
         // SAFETY: the function takes any numbers.
         check(unsafe { ffi::dqlitepy_session_set_replay(self.session, limit.unwrap_or(0)) })
     }
 
     /// Lets immediate transactions take the write lock before earlier commits are durable. A write's count and rowid are then final
-    /// only when the commit has succeeded. Fails inside a transaction. Since 0.9.
+    /// only when the commit has succeeded. Fails inside a transaction.
     pub fn set_pipelined_commits(&self, is_on: bool) -> Result<()> {
         // SAFETY: the function takes any numbers.
         check(unsafe { ffi::dqlitepy_session_set_pipelined_commits(self.session, is_on.into()) })

@@ -13,7 +13,7 @@ pub fn inspect_directory(path: impl AsRef<Path>) -> Result<serde_json::Value> {
     parse_json(&unsafe { text_output(|out| ffi::dqlitepy_directory_inspect(path.as_ptr(), out)) }?)
 }
 
-/// Does what [`inspect_directory`] does, and in file mode also verifies every page. Since 0.4.
+/// Does what [`inspect_directory`] does, and in file mode also verifies every page.
 pub fn verify_directory(path: impl AsRef<Path>) -> Result<serde_json::Value> {
     let path = c_path(path.as_ref())?;
     // SAFETY: the path lives through the call, which writes a string for us to free.
@@ -21,7 +21,7 @@ pub fn verify_directory(path: impl AsRef<Path>) -> Result<serde_json::Value> {
 }
 
 /// Writes the databases of a stopped data directory into plain SQLite files in the new or empty folder `target`. Damage is no
-/// error, so check `complete` in the report, which `dqlitepy_directory_extract` in dqlitepy.h describes. Since 0.4.
+/// error, so check `complete` in the report, which `dqlitepy_directory_extract` in dqlitepy.h describes.
 pub fn extract_directory(path: impl AsRef<Path>, target: impl AsRef<Path>) -> Result<serde_json::Value> {
     let (path, target) = (c_path(path.as_ref())?, c_path(target.as_ref())?);
     // SAFETY: the paths live through the call, which writes a string for us to free.
@@ -37,7 +37,7 @@ pub fn directory_addresses(path: impl AsRef<Path>) -> Result<Vec<String>> {
 }
 
 /// Returns the comma-separated list with which a client or a connection reaches the cluster of a data directory, and no other.
-/// `dqlitepy_directory_cluster` in dqlitepy.h describes it. Since 0.9.
+/// `dqlitepy_directory_cluster` in dqlitepy.h describes it.
 pub fn directory_cluster(path: impl AsRef<Path>) -> Result<String> {
     let path = c_path(path.as_ref())?;
     // SAFETY: the path lives through the call, which writes a string for us to free.

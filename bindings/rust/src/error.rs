@@ -128,7 +128,7 @@ impl Error {
         (self.code > ffi::SQL).then_some(self.sqlite_code)
     }
 
-    /// The name of [`sqlite_code`](Self::sqlite_code), such as `SQLITE_CONSTRAINT_UNIQUE`. Since 0.6.
+    /// The name of [`sqlite_code`](Self::sqlite_code), such as `SQLITE_CONSTRAINT_UNIQUE`.
     #[must_use]
     pub fn sqlite_code_name(&self) -> Option<&'static str> {
         // SAFETY: the function returns NULL or a static string.
@@ -139,7 +139,6 @@ impl Error {
     }
 
     /// The position, from 0, of the statement that has made a whole transaction fail. None for other causes, such as its commit.
-    /// Since 0.9.
     #[must_use]
     pub fn statement_index(&self) -> Option<usize> {
         self.statement_index

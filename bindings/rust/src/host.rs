@@ -10,14 +10,14 @@ use crate::ffi;
 use crate::node::{NodeStatus, Probe};
 use crate::process::MetricsFormat;
 
-/// This host's node, in whichever process it runs. Any thread may use it until its connection is dropped. Since 0.8.
+/// This host's node, in whichever process it runs. Any thread may use it until its connection is dropped.
 #[derive(Clone, Copy, Debug)]
 pub struct Host {
     session: u64,
 }
 
 impl Connection {
-    /// Returns the node of a connection from [`open`](crate::open). Other connections have only [`Host::client`]. Since 0.8.
+    /// Returns the node of a connection from [`open`](crate::open). Other connections have only [`Host::client`].
     #[must_use]
     pub fn host(&self) -> Host {
         Host { session: self.session }

@@ -136,7 +136,7 @@ impl Node {
         check(unsafe { ffi::dqlitepy_node_start(self.handle) })
     }
 
-    /// Like [`launch`](Self::launch), but also waits for absent hosts, until the node belongs to a cluster. Since 0.10.0.
+    /// Like [`launch`](Self::launch), but also waits for absent hosts, until the node belongs to a cluster.
     pub fn launch_and_join(&self) -> Result<()> {
         self.launch()?;
         match self.status()?.state {
@@ -152,7 +152,7 @@ impl Node {
         check(unsafe { ffi::dqlitepy_node_recover(self.handle) })
     }
 
-    /// Fails if [`recover`](Self::recover) would refuse the address or the state of the other members. Changes nothing. Since 0.9.0.
+    /// Fails if [`recover`](Self::recover) would refuse the address or the state of the other members. Changes nothing.
     pub fn check_recovery(&self) -> Result<()> {
         // SAFETY: the function takes any number.
         check(unsafe { ffi::dqlitepy_node_check_recovery(self.handle) })
@@ -165,14 +165,14 @@ impl Node {
     }
 
     /// Makes the clients of other processes wait, except those of the database `exception`, which may be empty. Call it before
-    /// the start. Connections of [`open`](Self::open) are not affected while this node is the leader. Since 0.3.
+    /// the start. Connections of [`open`](Self::open) are not affected while this node is the leader.
     pub fn hold_clients(&self, exception: &str) -> Result<()> {
         let exception = c_database(exception)?;
         // SAFETY: the string lives through the call.
         check(unsafe { ffi::dqlitepy_node_hold_clients(self.handle, exception.as_ptr()) })
     }
 
-    /// Ends the wait that [`hold_clients`](Self::hold_clients) has begun. Since 0.3.
+    /// Ends the wait that [`hold_clients`](Self::hold_clients) has begun.
     pub fn release_clients(&self) -> Result<()> {
         // SAFETY: the function takes any number.
         check(unsafe { ffi::dqlitepy_node_release_clients(self.handle) })

@@ -8,7 +8,7 @@ use crate::error::Result;
 use crate::ffi;
 use crate::node::Node;
 
-/// A database as pages, for a file system. `dqlitepy_pager_open` in dqlitepy.h has the details. Since 0.4.
+/// A database as pages, for a file system. `dqlitepy_pager_open` in dqlitepy.h has the details.
 #[derive(Debug)]
 pub struct Pager(u64);
 
@@ -39,7 +39,7 @@ impl Pager {
     }
 
     /// Pins a state for a transaction that will probably write, and reserves the write lock for it. After about 250 ms without
-    /// [`PagerLock::Write`], the reservation yields to other writers. Since 0.6.0.
+    /// [`PagerLock::Write`], the reservation yields to other writers.
     pub fn reserve(&self, wait: Duration) -> Result<()> {
         const RESERVED: c_int = 3;
         // SAFETY: the call takes only numbers.

@@ -57,14 +57,14 @@ impl Connection {
     }
 
     /// Makes the leader keep the present state of all databases, until this connection is dropped or holds again. Returns the
-    /// log index for [`Self::read_pages_at`]. With a leader of go-dqlite the error has SQLite's code 12. Since 0.5.0.
+    /// log index for [`Self::read_pages_at`]. With a leader of go-dqlite the error has SQLite's code 12.
     pub fn hold_databases(&self) -> Result<u64> {
         // SAFETY: the output is writable.
         output(|index| unsafe { ffi::dqlitepy_session_hold_databases(self.session, index) })
     }
 
     /// Like [`Self::read_pages`], but reads the state that any connection holds. If the leader has no such hold, the error has
-    /// SQLite's code 4. Since 0.5.0.
+    /// SQLite's code 4.
     pub fn read_pages_at(
         &self,
         index: u64,

@@ -7,7 +7,7 @@ use crate::ffi;
 use crate::rows::Rows;
 use crate::statement::{Statement, count};
 
-/// The state that statements have left in a connection. Since 0.6.
+/// The state that statements have left in a connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ConnectionState {
@@ -25,7 +25,7 @@ pub struct ConnectionState {
     pub saved: String,
 }
 
-/// The changes of one statement. Since 0.6.
+/// The changes of one statement.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Changes {
@@ -37,13 +37,13 @@ pub struct Changes {
 
 impl Connection {
     /// Rolls back, and discards all state that SQL has left. Prepared statements and the settings made by methods stay. Only the
-    /// rollback needs a round trip. Since 0.6.
+    /// rollback needs a round trip.
     pub fn reset(&self) -> Result<()> {
         // SAFETY: the function takes any number.
         check(unsafe { ffi::dqlitepy_session_reset(self.session) })
     }
 
-    /// Reports the connection's state without a round trip. Since 0.6.
+    /// Reports the connection's state without a round trip.
     pub fn state(&self) -> Result<ConnectionState> {
         let mut flags = 0;
         // SAFETY: the place for the flags lives through the call, and the function writes a string for us to free.
@@ -59,7 +59,7 @@ impl Connection {
     }
 
     /// Resets the connection, and continues the one with this [`ConnectionState::saved`] as if that had lost its leader without
-    /// replay. The text need not be trusted. Since 0.6.
+    /// replay. The text need not be trusted.
     pub fn resume(&self, saved: &str) -> Result<()> {
         let saved = c_string(saved, "the saved state")?;
         // SAFETY: the string lives through the call.
@@ -68,7 +68,6 @@ impl Connection {
 
     /// Opens a connection with this one's present settings, on which reads can run while this one is busy. It sees this one's
     /// commits in every read mode, and works until this one is closed. None if this one has temporary state. Does not block.
-    /// Since 0.9.
     pub fn spare(&self) -> Result<Option<Self>> {
         // SAFETY: the place lives through the call.
         let session = output(|out| unsafe { ffi::dqlitepy_session_spare(self.session, 0, out) })?;
@@ -76,7 +75,7 @@ impl Connection {
     }
 
     /// Prepares the first statement of a text, if it has any. Also returns the rest, which is empty unless another statement
-    /// follows. Since 0.6.
+    /// follows.
     pub fn prepare_first<'s>(&self, sql: &'s str) -> Result<Option<(Statement<'_>, &'s str)>> {
         let mut used = 0;
         // SAFETY: the text has the given size, and both places live through the call.
@@ -87,7 +86,7 @@ impl Connection {
     }
 
     /// Prepares a statement for [`execute_writes`](Self::execute_writes) without a round trip. Returns `None` unless the text is one
-    /// INSERT, UPDATE or DELETE of at most 64 KiB without RETURNING. Since 0.7.
+    /// INSERT, UPDATE or DELETE of at most 64 KiB without RETURNING.
     pub fn prepare_write(&self, sql: &str) -> Result<Option<Statement<'_>>> {
         // SAFETY: the text has the given size, and `output` passes a writable place.
         let handle = output(|out| unsafe {
@@ -97,7 +96,7 @@ impl Connection {
     }
 
     /// Runs writes with their bound values in the open transaction, in few round trips, and stops at the first error. Appends the
-    /// changes of each successful one to `changes`. Since 0.7.
+    /// changes of each successful one to `changes`.
     pub fn execute_writes(&self, writes: &[Statement<'_>], changes: &mut Vec<Changes>) -> Result<()> {
         let handles: Vec<u64> = writes.iter().map(|it| it.handle).collect();
         let none = ffi::RawChanges {
@@ -120,7 +119,7 @@ impl Connection {
 }
 
 impl<'a> Statement<'a> {
-    /// Runs any statement with the bound values, for its rows and its [changes](Rows::changes). Since 0.6.
+    /// Runs any statement with the bound values, for its rows and its [changes](Rows::changes).
     pub fn run(&mut self) -> Result<Rows<'a>> {
         // SAFETY: `output` passes a writable place. Rows may outlive their statement.
         output(|rows| unsafe { ffi::dqlitepy_statement_run(self.handle, rows) }).and_then(Rows::new)
@@ -129,7 +128,7 @@ impl<'a> Statement<'a> {
 
 impl Rows<'_> {
     /// Returns the changes of [`Statement::run`], after the last row. Success proves that the statement has succeeded, even if its
-    /// rows have exceeded [`Connection::set_max_result`]. Since 0.6.
+    /// rows have exceeded [`Connection::set_max_result`].
     pub fn changes(&self) -> Result<Changes> {
         let (mut rowid, mut rows, mut has_rowid) = (0, 0, 0);
         // SAFETY: the places live through the call.

@@ -100,7 +100,7 @@ pub fn remove_log_callback() -> Result<()> {
 /// Ends logging like [`remove_log_callback`], but blocks for `wait` at most. Use it if the function may be waiting for this thread.
 ///
 /// Fails with [`ErrorKind::Timeout`](crate::ErrorKind::Timeout) if the function's last call is still running. It gets no further
-/// message in that case either. Since 0.6.0.
+/// message in that case either.
 pub fn remove_log_callback_within(wait: Duration) -> Result<()> {
     // SAFETY: the function takes no pointer.
     check(unsafe { ffi::dqlitepy_remove_log_callback(milliseconds(wait)) })

@@ -61,7 +61,7 @@ pub enum Reply {
         /// The rowid of the last INSERT or REPLACE, or 0.
         last_insert_rowid: i64,
     },
-    /// A whole transaction is committed. No call on its results blocks. Since 0.9.
+    /// A whole transaction is committed. No call on its results blocks.
     Committed(Vec<Rows<'static>>),
     /// The database has changed, and has this version.
     Version(u64),
@@ -227,7 +227,7 @@ impl Queue {
         })
     }
 
-    /// Submits [`Connection::run_whole`]. Its result is a [`Reply::Committed`]. Since 0.9.
+    /// Submits [`Connection::run_whole`]. Its result is a [`Reply::Committed`].
     pub fn run_whole(&self, connection: &Connection, statements: &[(&str, &[Value])]) -> Result<Token> {
         let bound = connection.bind_each(statements)?;
         let handles: Vec<u64> = bound.iter().map(|it| it.handle).collect();

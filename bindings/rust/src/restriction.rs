@@ -7,7 +7,7 @@ use crate::connection::Connection;
 use crate::error::Result;
 use crate::ffi;
 
-/// A limit on a connection's SQL (docs/using/restrictions.md). Since 0.6.
+/// A limit on a connection's SQL (docs/using/restrictions.md).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 #[repr(i32)]
@@ -20,14 +20,14 @@ pub enum Restriction {
 
 impl Connection {
     /// Restricts the connection for the rest of its life. Fails with a leader of go-dqlite, and if the connection has a transaction,
-    /// temporary objects or a lease. Since 0.6.
+    /// temporary objects or a lease.
     pub fn restrict(&self, restriction: Restriction) -> Result<()> {
         // SAFETY: the function takes any numbers.
         check(unsafe { ffi::dqlitepy_session_restrict(self.session, restriction as i32) })
     }
 
     /// Lets the leader roll a transaction back that holds the write lock and is idle for so long, even if this process is frozen.
-    /// Call it right after opening the connection. go-dqlite does not enforce it. Since 0.7.
+    /// Call it right after opening the connection. go-dqlite does not enforce it.
     pub fn set_idle_lock_timeout(&self, timeout: Duration) -> Result<()> {
         // SAFETY: the function takes any numbers.
         check(unsafe { ffi::dqlitepy_session_set_idle_lock_timeout(self.session, milliseconds(timeout)) })

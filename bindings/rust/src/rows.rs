@@ -78,7 +78,7 @@ impl Rows<'_> {
         }
     }
 
-    /// Receives all remaining rows into memory, so that the connection can run other statements while they are read. Since 0.5.0.
+    /// Receives all remaining rows into memory, so that the connection can run other statements while they are read.
     pub fn buffer(&mut self) -> Result<()> {
         // SAFETY: the call takes only a handle.
         check(unsafe { ffi::dqlitepy_rows_buffer(self.handle) })

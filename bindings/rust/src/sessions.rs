@@ -10,7 +10,7 @@ use crate::error::Result;
 use crate::ffi;
 use crate::node::Node;
 
-/// The activity of a [`Session`]. Since 0.3.
+/// The activity of a [`Session`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SessionState {
@@ -48,7 +48,7 @@ impl SessionState {
     }
 }
 
-/// A client's connection to a member, at the time of [`Client::sessions`]. Since 0.3.
+/// A client's connection to a member, at the time of [`Client::sessions`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Session {
@@ -82,7 +82,7 @@ pub struct Session {
     pub statement: Option<String>,
 }
 
-/// A member that was asked for its sessions. Since 0.3.
+/// A member that was asked for its sessions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct AskedMember {
@@ -96,7 +96,7 @@ pub struct AskedMember {
     pub error: Option<String>,
 }
 
-/// The result of [`Client::sessions`]. Since 0.3.
+/// The result of [`Client::sessions`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Sessions {
@@ -183,26 +183,26 @@ fn text(value: &Value) -> Option<String> {
 
 /// With TLS these calls need a member's certificate. docs/operating/sessions.md is their guide.
 impl Client {
-    /// Lists the connections of clients to all members, with who holds a write lock and who waits for it. Since 0.3.
+    /// Lists the connections of clients to all members, with who holds a write lock and who waits for it.
     pub fn sessions(&self) -> Result<Sessions> {
         // SAFETY: the function writes a string for us to free.
         let json = unsafe { text_output(|out| ffi::dqlitepy_client_sessions(self.handle, out)) }?;
         Sessions::from_json(&parse_json(&json)?).ok_or_else(|| unreadable(&json))
     }
 
-    /// Sums up the statements of all members. `dqlitepy_client_statements` in dqlitepy.h describes the result. Since 0.10.
+    /// Sums up the statements of all members. `dqlitepy_client_statements` in dqlitepy.h describes the result.
     pub fn statements(&self) -> Result<Value> {
         // SAFETY: the function writes a string for us to free.
         parse_json(&unsafe { text_output(|out| ffi::dqlitepy_client_statements(self.handle, out)) }?)
     }
 
-    /// Ends a session: its statement fails, its transaction is rolled back, and its write lock is released. Since 0.3.
+    /// Ends a session: its statement fails, its transaction is rolled back, and its write lock is released.
     pub fn end_session(&self, id: u64) -> Result<()> {
         // SAFETY: the function takes any numbers.
         check(unsafe { ffi::dqlitepy_client_end_session(self.handle, id) })
     }
 
-    /// Cancels the statement that a session runs now. Fails if it runs none. Since 0.3.
+    /// Cancels the statement that a session runs now. Fails if it runs none.
     pub fn cancel_statement(&self, id: u64) -> Result<()> {
         // SAFETY: the function takes any numbers.
         check(unsafe { ffi::dqlitepy_client_cancel_statement(self.handle, id) })
@@ -211,13 +211,13 @@ impl Client {
 
 /// Like all options, these are set before [`Node::launch`].
 impl Node {
-    /// Makes the node end each session whose transaction has been idle for this time. Zero (default): never. Since 0.3.
+    /// Makes the node end each session whose transaction has been idle for this time. Zero (default): never.
     pub fn set_idle_transaction_timeout(&self, timeout: Duration) -> Result<()> {
         // SAFETY: the function takes any numbers.
         check(unsafe { ffi::dqlitepy_node_set_idle_transaction_timeout(self.handle, milliseconds(timeout)) })
     }
 
-    /// Makes the node log each statement that takes at least this time, without its values. Zero (default): none. Since 0.3.
+    /// Makes the node log each statement that takes at least this time, without its values. Zero (default): none.
     pub fn set_slow_statement_threshold(&self, threshold: Duration) -> Result<()> {
         // SAFETY: the function takes any numbers.
         check(unsafe { ffi::dqlitepy_node_set_slow_statement_threshold(self.handle, milliseconds(threshold)) })

@@ -12,7 +12,7 @@ use crate::value::Value;
 
 impl Connection {
     /// Runs statements as one transaction, in one round trip: all or none, and exactly once across a failover. No transaction may
-    /// be open, and no statement may begin or end one. Since 0.9.
+    /// be open, and no statement may begin or end one.
     ///
     /// Each statement's rows are in memory, and [`Rows::changes`] has its count and rowid. [`Error::statement_index`] says which
     /// statement has failed.
@@ -20,7 +20,7 @@ impl Connection {
         self.run_whole_prepared(&self.bind_each(statements)?)
     }
 
-    /// As [`run_whole`](Self::run_whole), for statements of this connection with their bound values. Since 0.9.
+    /// As [`run_whole`](Self::run_whole), for statements of this connection with their bound values.
     pub fn run_whole_prepared(&self, statements: &[Statement<'_>]) -> Result<Vec<Rows<'static>>> {
         let handles: Vec<u64> = statements.iter().map(|it| it.handle).collect();
         let (mut rows, mut failed) = (vec![0; handles.len()], -1);
@@ -40,7 +40,7 @@ impl Connection {
         owned.into_iter().map(|it| it.map_err(|error| unread(&error))).collect()
     }
 
-    /// Prepares exactly one statement without a round trip. Its run reports the errors in its text. Since 0.9.
+    /// Prepares exactly one statement without a round trip. Its run reports the errors in its text.
     pub fn prepare_unchecked(&self, sql: &str) -> Result<Statement<'_>> {
         // SAFETY: the text has the given size, and `output` passes a writable place.
         output(|out| unsafe {

@@ -45,14 +45,14 @@ class EngineIssuer(Issuer, Generic[E]):
 
     @property
     def engine(self) -> E:
-        """A copy of the lease's engine that can commit only while this grant lasts, whoever uses it. Since 0.7.0.
+        """A copy of the lease's engine that can commit only while this grant lasts, whoever uses it.
 
         It has the original's settings and listeners, and a pool of its own, which gives out no connections after the block.
         """
         return self.engine_for(self._original)
 
     def engine_for(self, engine: Other) -> Other:
-        """Returns such a copy of another engine of the same cluster, synchronous or not. Since 0.7.0."""
+        """Returns such a copy of another engine of the same cluster, synchronous or not."""
         fence = self._granted_fence()
         if engine not in fence.engines:
             _check_engine(engine)
@@ -63,7 +63,7 @@ class EngineIssuer(Issuer, Generic[E]):
 
 
 class HeldEngineLease(EngineIssuer[Engine], Hold):
-    """The result of hold_lease. `with` acquires the lease, and releases it at its end. Since 0.7.0."""
+    """The result of hold_lease. `with` acquires the lease, and releases it at its end."""
 
     def _connect(self, wait: Wait) -> None:
         def attempt() -> None:
@@ -74,7 +74,7 @@ class HeldEngineLease(EngineIssuer[Engine], Hold):
 
 
 class AsyncHeldEngineLease(EngineIssuer["AsyncEngine"], AsyncHold):
-    """The result of async_hold_lease. `async with` acquires the lease, and releases it at its end. Since 0.7.0."""
+    """The result of async_hold_lease. `async with` acquires the lease, and releases it at its end."""
 
     async def _connect(self, wait: Wait) -> None:
         async def attempts() -> None:
@@ -96,7 +96,7 @@ class AsyncHeldEngineLease(EngineIssuer["AsyncEngine"], AsyncHold):
 def hold_lease(
     engine: Engine, name: str, *, seconds: float = 10, holder: str | None = None, timeout: float | None = None
 ) -> HeldEngineLease:
-    """Holds a lease in `with`. Whoever uses `held.engine` is fenced, and `engine` itself is not. Since 0.7.0.
+    """Holds a lease in `with`. Whoever uses `held.engine` is fenced, and `engine` itself is not.
 
     The block commits its own transactions. The other arguments are those of libdqlitepy.Connection.hold_lease.
     """
@@ -109,7 +109,7 @@ def hold_lease(
 def async_hold_lease(
     engine: AsyncEngine, name: str, *, seconds: float = 10, holder: str | None = None, timeout: float | None = None
 ) -> AsyncHeldEngineLease:
-    """As hold_lease(), for `async with` and an engine of `create_async_engine`. Since 0.7.0."""
+    """As hold_lease(), for `async with` and an engine of `create_async_engine`."""
     _check_engine(engine, is_async=True)
     held = AsyncHeldEngineLease(name, seconds, holder, timeout)
     held._original = engine

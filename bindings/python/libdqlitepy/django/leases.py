@@ -95,7 +95,7 @@ def lease(
     `using` names the aliases to fence, which belong to one cluster; default: all that have this backend. The other arguments
     are those of libdqlitepy.Connection.hold_lease. Blocks of different leases can be nested. A block has SQLite connections
     of its own, so it cannot use earlier cursors or temporary tables. With `timeout=0` the call still waits for its node and a
-    leader, as any connection does. The block gets an object with `number`, `remaining` and `status()`. Since 0.6.0.
+    leader, as any connection does. The block gets an object with `number`, `remaining` and `status()`.
     """
     wait, databases = Wait(timeout), async_unsafe(_databases)(using)
     if any(database.has_transaction() for database in databases):

@@ -1,4 +1,4 @@
-"""The standard module sqlite3, on a replicated database (docs/using/python-drivers.md). Since 0.10.0.
+"""The standard module sqlite3, on a replicated database (docs/using/python-drivers.md).
 
     from libdqlitepy import sqlite3
 
