@@ -24,6 +24,7 @@
  *   dqlitepy_set_tls, whose files it reads again. A child that is forked inside a callback must not return from it.
  *   Short statements run on the calling thread, with its signals blocked meanwhile. If less than 4 MiB of its stack are left,
  *   they use a stack of the library, on which no callback and no extension runs.
+ *   A comment names the version that has added its subject, unless 0.10.0 already had it.
  *   The library writes nothing to stdout or stderr, and changes no signal handler or mask of the host.
  */
 #ifndef DQLITEPY_H
@@ -95,14 +96,14 @@ extern "C" {
 #define DQLITEPY_INTERNAL 8
 
 /**
- * The deadline passed. Nothing was changed, and a retry is safe. Since 0.2.0.
+ * The deadline passed. Nothing was changed, and a retry is safe.
  */
 #define DQLITEPY_TIMEOUT 100
 
 /**
  * The outcome is unknown, so check the data before you repeat the statement. If the leader is lost during a write, the library
  * asks the next leader for the outcome. It returns this code only if no answer comes in time (docs/reference/errors.md). The
- * error message says what ended the call. Since 0.2.0.
+ * error message says what ended the call.
  *
  * The code also reports two kinds of partial success:
  *
@@ -115,24 +116,22 @@ extern "C" {
 
 /**
  * The connection was lost. Either rows were being read at the time, or the library retried the statement and lost the connection
- * each time. Nothing was changed, and a retry is safe. Since 0.2.0.
+ * each time. Nothing was changed, and a retry is safe.
  */
 #define DQLITEPY_RETRY 102
 
 /**
  * The transaction was rolled back, and nothing of it was kept. Every later call on the session fails until you run ROLLBACK.
- * Since 0.2.0.
  */
 #define DQLITEPY_TRANSACTION_LOST 103
 
 /**
- * The call was interrupted or cancelled. Nothing was changed. Since 0.2.0.
+ * The call was interrupted or cancelled. Nothing was changed.
  */
 #define DQLITEPY_INTERRUPTED 104
 
 /**
  * The queue holds as many requests as its capacity allows. Nothing was submitted: poll the queue, then submit again.
- * Since 0.2.0.
  */
 #define DQLITEPY_FULL 105
 
@@ -140,41 +139,41 @@ extern "C" {
  * The connection was lost, and the session cannot restore some of the connection's state. This applies to temporary tables,
  * attached databases, and PRAGMAs that are not plain settings. It also applies to the value of changes() if the statement needs
  * that value (docs/reference/errors.md). The failed call had no effect. Only one call returns this code, and later calls run
- * without the lost state. Recreate that state before you continue. Since 0.2.0.
+ * without the lost state. Recreate that state before you continue.
  */
 #define DQLITEPY_SETTINGS_LOST 106
 
 /**
  * The node's local replica is too stale for the requested read mode, and DQLITEPY_READ_LOCAL_ONLY forbids asking the leader.
- * Nothing was changed, and a retry is safe. Since 0.2.0.
+ * Nothing was changed, and a retry is safe.
  */
 #define DQLITEPY_STALE 107
 
 /**
  * The session's lease was released or has a new holder, so the leader has refused the commit and rolled the transaction back. All
- * commits fail until dqlitepy_session_set_lease is called again. Since 0.5.0.
+ * commits fail until dqlitepy_session_set_lease is called again.
  */
 #define DQLITEPY_LEASE_LOST 108
 
 /**
- * A row is available. Since 0.2.0.
+ * A row is available.
  */
 #define DQLITEPY_ROW 200
 
 /**
- * There are no more rows. Since 0.2.0.
+ * There are no more rows.
  */
 #define DQLITEPY_DONE 201
 
 /**
  * All rows received so far have been read, but the query has more. Call dqlitepy_queue_rows_more to get them. Returned only for
- * rows from a queue. Since 0.2.0.
+ * rows from a queue.
  */
 #define DQLITEPY_MORE 202
 
 /**
  * SQLite refused the statement. The code is this constant plus SQLite's primary result code. For example, 1001 means a syntax
- * error or a missing table, 1005 means "database is locked", and 1019 means a constraint violation. Since 0.2.0.
+ * error or a missing table, 1005 means "database is locked", and 1019 means a constraint violation.
  *
  * The failed statement was not applied. As in SQLite, OR FAIL and RAISE(FAIL) are exceptions: they keep the changes made before
  * the error. If the SQL text has several statements, the earlier ones stay applied.
@@ -182,134 +181,133 @@ extern "C" {
 #define DQLITEPY_SQL 1000
 
 /**
- * Type of a value: an integer. It is in the `integer` field of dqlitepy_value. Since 0.2.0.
+ * Type of a value: an integer. It is in the `integer` field of dqlitepy_value.
  */
 #define DQLITEPY_INTEGER 1
 
 /**
- * Type of a value: a double. It is in the `real` field of dqlitepy_value. Since 0.2.0.
+ * Type of a value: a double. It is in the `real` field of dqlitepy_value.
  */
 #define DQLITEPY_FLOAT 2
 
 /**
  * Type of a value: text. It is in the `data` and `size` fields of dqlitepy_value. The text is UTF-8 unless somebody stored other
- * bytes. Since 0.2.0.
+ * bytes.
  */
 #define DQLITEPY_TEXT 3
 
 /**
- * Type of a value: a blob, or text that contains a NUL. It is in the `data` and `size` fields of dqlitepy_value. Since 0.2.0.
+ * Type of a value: a blob, or text that contains a NUL. It is in the `data` and `size` fields of dqlitepy_value.
  */
 #define DQLITEPY_BLOB 4
 
 /**
- * Type of a value: NULL. Since 0.2.0.
+ * Type of a value: NULL.
  */
 #define DQLITEPY_NULL 5
 
 /**
  * Type of a value: an integer from a column declared DATETIME, DATE or TIMESTAMP. The `integer` field of dqlitepy_value holds it
- * as seconds since 1970. Since 0.2.0.
+ * as seconds since 1970.
  */
 #define DQLITEPY_UNIXTIME 9
 
 /**
  * Type of a value: text from a column declared DATETIME, DATE or TIMESTAMP. The `data` and `size` fields of dqlitepy_value hold
- * the stored text unchanged. Since 0.2.0.
+ * the stored text unchanged.
  */
 #define DQLITEPY_ISO8601 10
 
 /**
  * Type of a value: an integer from a column declared BOOLEAN. The `integer` field of dqlitepy_value holds the stored number
- * unchanged. Since 0.2.0.
+ * unchanged.
  */
 #define DQLITEPY_BOOLEAN 11
 
 /**
- * Transaction mode: takes locks only when they are needed. Since 0.2.0.
+ * Transaction mode: takes locks only when they are needed.
  */
 #define DQLITEPY_DEFERRED 0
 
 /**
- * Transaction mode: takes the write lock at the start. Since 0.2.0.
+ * Transaction mode: takes the write lock at the start.
  */
 #define DQLITEPY_IMMEDIATE 1
 
 /**
- * Transaction mode: the same as DQLITEPY_IMMEDIATE, because readers never wait for writers in dqlite. Since 0.2.0.
+ * Transaction mode: the same as DQLITEPY_IMMEDIATE, because readers never wait for writers in dqlite.
  */
 #define DQLITEPY_EXCLUSIVE 2
 
 /**
- * Transaction mode: only reads, from one state of the database. Since 0.2.0.
+ * Transaction mode: only reads, from one state of the database.
  */
 #define DQLITEPY_READ_ONLY 3
 
 /**
- * For dqlitepy_statement_set_begin: the statement begins no transaction. Since 0.6.0.
+ * For dqlitepy_statement_set_begin: the statement begins no transaction.
  */
 #define DQLITEPY_AUTOCOMMIT -1
 
 /**
- * Read mode: the leader answers (default). Since 0.2.0.
+ * Read mode: the leader answers (default).
  */
 #define DQLITEPY_READ_LEADER 0
 
 /**
- * Read mode: the node reads from its local replica. A read sees every write that was acknowledged before the read began. Since
- * 0.2.0.
+ * Read mode: the node reads from its local replica. A read sees every write that was acknowledged before the read began.
  */
 #define DQLITEPY_READ_LINEARIZABLE 1
 
 /**
- * Read mode: the node reads from its local replica. The data is no older than a maximum age that the caller sets. Since 0.2.0.
+ * Read mode: the node reads from its local replica. The data is no older than a maximum age that the caller sets.
  */
 #define DQLITEPY_READ_BOUNDED 2
 
 /**
  * Flag for a read mode: never send a read to the leader. If the node's local replica cannot serve a read, the call returns
- * DQLITEPY_STALE. Since 0.2.0.
+ * DQLITEPY_STALE.
  */
 #define DQLITEPY_READ_LOCAL_ONLY 256
 
 /**
  * Foreign key mode: DROP TABLE keeps other tables' rows while the latest PRAGMA foreign_keys has said OFF (default).
- * Until that PRAGMA is set, a DROP TABLE that would change them fails with DQLITEPY_SQL + 19. Since 0.6.0.
+ * Until that PRAGMA is set, a DROP TABLE that would change them fails with DQLITEPY_SQL + 19.
  */
 #define DQLITEPY_FOREIGN_KEYS_DEFAULT 0
 
 /**
- * Foreign key mode: DROP TABLE keeps other tables' rows unless PRAGMA foreign_keys has switched them on. Since 0.6.0.
+ * Foreign key mode: DROP TABLE keeps other tables' rows unless PRAGMA foreign_keys has switched them on.
  */
 #define DQLITEPY_FOREIGN_KEYS_KEEP_ROWS 1
 
 /**
- * Foreign key mode: all statements run without foreign keys. Since 0.6.0.
+ * Foreign key mode: all statements run without foreign keys.
  */
 #define DQLITEPY_FOREIGN_KEYS_OFF 2
 
 /**
- * Restriction: SQL reaches nothing beyond the session's database. Since 0.6.0.
+ * Restriction: SQL reaches nothing beyond the session's database.
  */
 #define DQLITEPY_RESTRICT_OWN_DATABASE 1
 
 /**
- * Restriction: as DQLITEPY_RESTRICT_OWN_DATABASE, and the session cannot write. Since 0.6.0.
+ * Restriction: as DQLITEPY_RESTRICT_OWN_DATABASE, and the session cannot write.
  */
 #define DQLITEPY_RESTRICT_READ_ONLY 2
 
 /**
- * The usual limit for dqlitepy_session_set_replay: 1 MiB. Since 0.6.0.
+ * The usual limit for dqlitepy_session_set_replay: 1 MiB.
  */
 #define DQLITEPY_REPLAY_LIMIT 1048576
 
 /**
- * Metrics format: JSON. Since 0.2.0.
+ * Metrics format: JSON.
  */
 #define DQLITEPY_METRICS_JSON 0
 
 /**
- * Metrics format: Prometheus' text format. Since 0.2.0.
+ * Metrics format: Prometheus' text format.
  */
 #define DQLITEPY_METRICS_PROMETHEUS 1
 
@@ -329,143 +327,141 @@ extern "C" {
 #define DQLITEPY_SPARE 2
 
 /**
- * Selects the timeout of calls on nodes and sessions (default: 30000 ms) in dqlitepy_set_default_timeout. Since 0.2.0.
+ * Selects the timeout of calls on nodes and sessions (default: 30000 ms) in dqlitepy_set_default_timeout.
  */
 #define DQLITEPY_FOR_CALLS 1
 
 /**
- * Selects the timeout of calls on clients (default: 10000 ms) in dqlitepy_set_default_timeout. Since 0.2.0.
+ * Selects the timeout of calls on clients (default: 10000 ms) in dqlitepy_set_default_timeout.
  */
 #define DQLITEPY_FOR_CLIENTS 2
 
 /**
  * Selects the timeout for starting a node (default: 30000 ms) in dqlitepy_set_default_timeout. It applies to dqlitepy_node_start
- * and the other functions that start a node. Since 0.2.0.
+ * and the other functions that start a node.
  */
 #define DQLITEPY_FOR_START 3
 
 /**
  * Selects the timeout for stopping a node (default: 30000 ms) in dqlitepy_set_default_timeout. It applies to dqlitepy_node_stop,
- * and to dqlitepy_node_destroy of a running node. Since 0.2.0.
+ * and to dqlitepy_node_destroy of a running node.
  */
 #define DQLITEPY_FOR_STOP 4
 
 /**
- * Liveness probe: passes if the node is starting, or if its embedded dqlite responds. It needs no quorum. Since 0.2.0.
+ * Liveness probe: passes if the node is starting, or if its embedded dqlite responds. It needs no quorum.
  */
 #define DQLITEPY_PROBE_LIVE 0
 
 /**
- * Membership probe: passes if the node reaches a leader that lists it as a member. Since 0.2.0.
+ * Membership probe: passes if the node reaches a leader that lists it as a member.
  */
 #define DQLITEPY_PROBE_MEMBER 1
 
 /**
  * Readiness probe: passes if the node passes DQLITEPY_PROBE_MEMBER and has caught up. The node must have been assigned its role,
  * and must have applied every log entry that the leader has committed. The probe fails while the node's databases are being
- * replaced with another member's copy. Since 0.2.0.
+ * replaced with another member's copy.
  */
 #define DQLITEPY_PROBE_READY 2
 
 /**
- * Log retention strategy: keeps a fixed number of Raft log entries after a snapshot has covered them. Since 0.2.0.
+ * Log retention strategy: keeps a fixed number of Raft log entries after a snapshot has covered them.
  */
 #define DQLITEPY_TRAILING_STATIC 0
 
 /**
  * Log retention strategy: like DQLITEPY_TRAILING_STATIC, but keeps fewer entries if their total size exceeds that of the
- * snapshot. Since 0.2.0.
+ * snapshot.
  */
 #define DQLITEPY_TRAILING_DYNAMIC 1
 
 /**
- * Bootstrap mode: another name for DQLITEPY_BOOTSTRAP_UNANIMOUS. Since 0.2.0.
+ * Bootstrap mode: another name for DQLITEPY_BOOTSTRAP_UNANIMOUS.
  */
 #define DQLITEPY_BOOTSTRAP_AUTO 0
 
 /**
- * Bootstrap mode: the node never creates a cluster, and waits until it is a member of an existing one. Since 0.2.0.
+ * Bootstrap mode: the node never creates a cluster, and waits until it is a member of an existing one.
  */
 #define DQLITEPY_BOOTSTRAP_NEVER 1
 
 /**
  * Bootstrap mode: the node creates a cluster regardless of its position in the member list, and of listed nodes that do not
- * answer. Since 0.2.0.
+ * answer.
  */
 #define DQLITEPY_BOOTSTRAP_FORCE 2
 
 /**
  * Bootstrap mode: the first node in the member list creates a cluster only after all other listed nodes have confirmed that they
- * have no data. Since 0.2.0.
+ * have no data.
  */
 #define DQLITEPY_BOOTSTRAP_UNANIMOUS 3
 
 /**
  * Storage mode: taken from the environment variable DQLITEPY_STORAGE. If that is unset, an existing data directory keeps its
- * mode, and a new one uses DQLITEPY_STORAGE_MEMORY. Since 0.3.
+ * mode, and a new one uses DQLITEPY_STORAGE_MEMORY.
  */
 #define DQLITEPY_STORAGE_DEFAULT 0
 
 /**
- * Storage mode: the node holds all databases in memory. Since 0.3.
+ * Storage mode: the node holds all databases in memory.
  */
 #define DQLITEPY_STORAGE_MEMORY 1
 
 /**
- * Storage mode: the node keeps the databases in its data directory, and uses memory as a cache. Since 0.3.
+ * Storage mode: the node keeps the databases in its data directory, and uses memory as a cache.
  */
 #define DQLITEPY_STORAGE_FILE 2
 
 /**
- * Leader priority: the node leads only if it wins an election or is given the leadership. Since 0.4.
+ * Leader priority: the node leads only if it wins an election or is given the leadership.
  */
 #define DQLITEPY_PRIORITY_NORMAL 0
 
 /**
- * Leader priority: the node takes the leadership after it has followed the same leader for a minute. Since 0.4.
+ * Leader priority: the node takes the leadership after it has followed the same leader for a minute.
  */
 #define DQLITEPY_PRIORITY_PREFERRED 1
 
 /**
- * Leader priority: the node takes the leadership within seconds, also from a preferred leader. Since 0.4.
+ * Leader priority: the node takes the leadership within seconds, also from a preferred leader.
  */
 #define DQLITEPY_PRIORITY_URGENT 2
 
 /**
- * Flag of dqlitepy_session_state: a transaction is open, or is lost and awaits its ROLLBACK. Since 0.6.0.
+ * Flag of dqlitepy_session_state: a transaction is open, or is lost and awaits its ROLLBACK.
  */
 #define DQLITEPY_STATE_TRANSACTION 1
 
 /**
  * Flag of dqlitepy_session_state: there are temporary objects, attached databases or settings that the saved text cannot restore.
- * Since 0.6.0.
  */
 #define DQLITEPY_STATE_TEMPORARY 2
 
 /**
- * Flag of dqlitepy_session_state: last_insert_rowid(), changes() or total_changes() may be other than 0. Since 0.6.0.
+ * Flag of dqlitepy_session_state: last_insert_rowid(), changes() or total_changes() may be other than 0.
  */
 #define DQLITEPY_STATE_COUNTERS 4
 
 /**
- * Flag of dqlitepy_session_state: the latest PRAGMA foreign_keys has said OFF, even if SQLite has ignored it. Since 0.6.0.
+ * Flag of dqlitepy_session_state: the latest PRAGMA foreign_keys has said OFF, even if SQLite has ignored it.
  */
 #define DQLITEPY_STATE_FOREIGN_KEYS_OFF 8
 
 /**
  * Flag of dqlitepy_session_state: do not repeat the lost transaction automatically. An operator or the limit for idle transactions
- * has ended it, or two leaders have failed while they ran it. Since 0.6.0.
+ * has ended it, or two leaders have failed while they ran it.
  */
 #define DQLITEPY_STATE_STOPPED 16
 
 /**
- * Flag of dqlitepy_sql_classify: the statement may return rows. A change has this flag only with RETURNING. Since 0.10.0.
+ * Flag of dqlitepy_sql_classify: the statement may return rows. A change has this flag only with RETURNING.
  */
 #define DQLITEPY_SQL_ROWS 1
 
 /**
  * Flag of dqlitepy_sql_classify: the text reads last_insert_rowid(), changes(), total_changes() or pragma_data_version.
- * Since 0.10.0.
  */
 #define DQLITEPY_SQL_COUNTERS 2
 
@@ -481,77 +477,77 @@ extern "C" {
 #define DQLITEPY_RESTORE_EMPTY_FIRST 2
 
 /**
- * Action of a request: runs its single entry. Since 0.10.0.
+ * Action of a request: runs its single entry.
  */
 #define DQLITEPY_REQUEST_RUN 0
 
 /**
- * Action of a request: runs its entries as dqlitepy_session_run_whole does. Since 0.10.0.
+ * Action of a request: runs its entries as dqlitepy_session_run_whole does.
  */
 #define DQLITEPY_REQUEST_WHOLE 1
 
 /**
- * Action of a request: begins an IMMEDIATE transaction that no statement can commit. Since 0.10.0.
+ * Action of a request: begins an IMMEDIATE transaction that no statement can commit.
  */
 #define DQLITEPY_REQUEST_BEGIN 2
 
 /**
- * Action of a request: the same for a DEFERRED transaction. Since 0.10.0.
+ * Action of a request: the same for a DEFERRED transaction.
  */
 #define DQLITEPY_REQUEST_BEGIN_DEFERRED 3
 
 /**
- * Action of a request: the same for a read-only transaction. Since 0.10.0.
+ * Action of a request: the same for a read-only transaction.
  */
 #define DQLITEPY_REQUEST_BEGIN_READ_ONLY 4
 
 /**
- * Action of a request: commits. After any failure, send DQLITEPY_REQUEST_ROLLBACK. Since 0.10.0.
+ * Action of a request: commits. After any failure, send DQLITEPY_REQUEST_ROLLBACK.
  */
 #define DQLITEPY_REQUEST_COMMIT 5
 
 /**
- * Action of a request: ends any transaction, and also succeeds without one. Since 0.10.0.
+ * Action of a request: ends any transaction, and also succeeds without one.
  */
 #define DQLITEPY_REQUEST_ROLLBACK 6
 
 /**
- * Flag of a request: the answer has only the changes. Since 0.10.0.
+ * Flag of a request: the answer has only the changes.
  */
 #define DQLITEPY_REQUEST_NO_ROWS 16
 
 /**
- * Flag of DQLITEPY_REQUEST_RUN: the answer has only the first rows of a long result. Since 0.10.0.
+ * Flag of DQLITEPY_REQUEST_RUN: the answer has only the first rows of a long result.
  */
 #define DQLITEPY_REQUEST_FIRST_ROWS 32
 
 /**
- * Flag of a request: an entry may hold several statements. Since 0.10.0.
+ * Flag of a request: an entry may hold several statements.
  */
 #define DQLITEPY_REQUEST_SCRIPT 64
 
 /**
- * Flag of a request: statements that leave state in the session are refused with DQLITEPY_MISUSE. Since 0.10.0.
+ * Flag of a request: statements that leave state in the session are refused with DQLITEPY_MISUSE.
  */
 #define DQLITEPY_REQUEST_SHARED 128
 
 /**
- * Log level: details for finding a fault. Since 0.2.0.
+ * Log level: details for finding a fault.
  */
 #define DQLITEPY_LOG_DEBUG 1
 
 /**
- * Log level: normal operation, such as a node that started, stopped or joined. Since 0.2.0.
+ * Log level: normal operation, such as a node that started, stopped or joined.
  */
 #define DQLITEPY_LOG_INFO 2
 
 /**
- * Log level: a problem that an operator should look at. Since 0.2.0.
+ * Log level: a problem that an operator should look at.
  */
 #define DQLITEPY_LOG_WARN 3
 
 /**
- * Log level: something no longer works. Since 0.2.0.
+ * Log level: something no longer works.
  */
 #define DQLITEPY_LOG_ERROR 4
 
@@ -569,8 +565,6 @@ typedef unsigned long long dqlitepy_handle;
 /**
  * The entry point of a SQLite extension, cast to this type as for sqlite3_auto_extension. Its real type is
  * `int (*)(sqlite3 *, char **, const sqlite3_api_routines *)`.
- *
- * @since 0.5.0
  */
 typedef void (*dqlitepy_extension_entry)(void);
 
@@ -590,7 +584,7 @@ typedef struct {
    */
   const void *data;
   /**
-   * The number of bytes. For a parameter's text that ends with a NUL it may be -1, since 0.10.0.
+   * The number of bytes. For a parameter's text that ends with a NUL it may be -1.
    */
   uint64_t size;
 } dqlitepy_value;
@@ -599,19 +593,18 @@ typedef struct {
  * Runs the statements of a transaction for dqlitepy_session_run_transaction, on the caller's thread.
  *
  * It must close its rows and return. It must not commit, and must have no other effects that may not happen twice.
- * Since 0.9.0, it may skip a failed statement: if that has ended the transaction, as with ON CONFLICT ROLLBACK, all later ones and
+ * It may skip a failed statement: if that has ended the transaction, as with ON CONFLICT ROLLBACK, all later ones and
  * the commit fail with DQLITEPY_TRANSACTION_LOST. Its own COMMIT fails with DQLITEPY_MISUSE.
  * If it returns a failure although no call has failed, the last error is SQLITE_ABORT.
  *
  * @param data the pointer that was given with the callback
  * @param session the session
  * @return DQLITEPY_OK to commit. To roll back: the code of the call that has failed, or a negative number of your own
- * @since 0.7.0
  */
 typedef int (*dqlitepy_transaction_callback)(void *data, dqlitepy_handle session);
 
 /**
- * Describes a column of a result. The strings are NUL-terminated and must not be freed. Since 0.5.0.
+ * Describes a column of a result. The strings are NUL-terminated and must not be freed.
  */
 typedef struct {
   /**
@@ -637,7 +630,7 @@ typedef struct {
 } dqlitepy_column;
 
 /**
- * The changes of one statement of dqlitepy_session_exec_writes. Since 0.7.0.
+ * The changes of one statement of dqlitepy_session_exec_writes.
  */
 typedef struct {
   /**
@@ -669,14 +662,12 @@ typedef struct {
  * @param done how much is done, in a unit that the operation names
  * @param total how much there is; 0 while that is unknown
  * @return 0 to continue, another value to cancel the operation
- * @since 0.2.0
  */
 typedef int (*dqlitepy_progress_callback)(void *data, uint64_t done, uint64_t total);
 
 /**
  * A run of consecutive pages from one state of a database. Pages have 4096 bytes and are numbered from 1.
  *
- * @since 0.2.0
  */
 typedef struct {
   /**
@@ -722,7 +713,6 @@ typedef struct {
  * @param data the pointer that was given with the callback
  * @param run a sequence of consecutive pages; valid until the callback returns
  * @return 0 to continue, another value to cancel the call
- * @since 0.2.0
  */
 typedef int (*dqlitepy_pages_callback)(void *data, const dqlitepy_page_run *run);
 
@@ -773,7 +763,6 @@ typedef struct {
  * @param data the pointer that was given to dqlitepy_set_log_callback
  * @param level DQLITEPY_LOG_DEBUG, DQLITEPY_LOG_INFO, DQLITEPY_LOG_WARN or DQLITEPY_LOG_ERROR
  * @param message NUL-terminated UTF-8, valid until the callback returns
- * @since 0.2.0
  */
 typedef void (*dqlitepy_log_callback)(void *data, int level, const char *message);
 
@@ -808,7 +797,6 @@ typedef struct {
  * @note Blocks while the node reads its data, for about 5 s at most. It does not wait for other hosts: statements do. With
  *   `shared=no` it blocks as dqlitepy_node_start.
  * @return DQLITEPY_OK, DQLITEPY_INVALID (a wrong key is named, and nothing was created), or as dqlitepy_node_start
- * @since 0.7.0
  */
 int dqlitepy_open(const char *uri,
                   dqlitepy_handle *session_out);
@@ -834,7 +822,6 @@ int dqlitepy_open(const char *uri,
  * @return DQLITEPY_OK, DQLITEPY_SQL + SQLite's primary code, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_MISUSE (too
  *   many rows of this session are unread), DQLITEPY_NOLEADER, DQLITEPY_SHUTDOWN, DQLITEPY_TIMEOUT, DQLITEPY_UNKNOWN,
  *   DQLITEPY_RETRY, DQLITEPY_TRANSACTION_LOST, DQLITEPY_SETTINGS_LOST, DQLITEPY_INTERRUPTED or DQLITEPY_INTERNAL
- * @since 0.2.0
  */
 int dqlitepy_session_exec(dqlitepy_handle session,
                           const char *sql,
@@ -854,7 +841,6 @@ int dqlitepy_session_exec(dqlitepy_handle session,
  * @param rows_affected_out as for dqlitepy_session_exec; may be NULL
  * @note Blocks as dqlitepy_session_exec.
  * @return as dqlitepy_session_exec
- * @since 0.7.0
  */
 int dqlitepy_session_exec_values(dqlitepy_handle session,
                                  const char *sql,
@@ -875,7 +861,6 @@ int dqlitepy_session_exec_values(dqlitepy_handle session,
  * @param rows_out receives the rows, which the caller closes with dqlitepy_rows_close; 0 on failure
  * @note Blocks as dqlitepy_session_exec.
  * @return as dqlitepy_session_exec
- * @since 0.7.0
  */
 int dqlitepy_session_query_values(dqlitepy_handle session,
                                   const char *sql,
@@ -894,7 +879,6 @@ int dqlitepy_session_query_values(dqlitepy_handle session,
  * @note Blocks until the row has arrived, for the session's timeout at most. Most rows are there already.
  * @return DQLITEPY_ROW, DQLITEPY_DONE (no more rows; if the statement writes, its write is now final), DQLITEPY_NOTFOUND,
  *   DQLITEPY_INVALID, DQLITEPY_MISUSE (another thread reads these rows), or as dqlitepy_session_exec
- * @since 0.2.0
  */
 int dqlitepy_rows_step(dqlitepy_handle rows);
 
@@ -907,7 +891,6 @@ int dqlitepy_rows_step(dqlitepy_handle rows);
  * @param count the number of columns
  * @note Does not block.
  * @return as dqlitepy_rows_column_type; DQLITEPY_INVALID also if `count` is not the number of columns
- * @since 0.2.0
  */
 int dqlitepy_rows_row(dqlitepy_handle rows,
                       dqlitepy_value *values,
@@ -924,7 +907,6 @@ int dqlitepy_rows_row(dqlitepy_handle rows,
  * @note Blocks for the session's timeout at most.
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID. If the statement writes or a transaction is open, the codes of
  *   dqlitepy_session_exec are possible too
- * @since 0.2.0
  */
 int dqlitepy_rows_close(dqlitepy_handle rows);
 
@@ -945,7 +927,6 @@ int dqlitepy_rows_close(dqlitepy_handle rows);
  * @return DQLITEPY_OK: committed once. DQLITEPY_UNKNOWN: perhaps committed. DQLITEPY_MISUSE: a transaction was open already, or
  *   the callback has left too many unread rows, so it was rolled back. DQLITEPY_TIMEOUT: also if other threads have kept the
  *   session. Otherwise the callback's result, or as dqlitepy_session_exec
- * @since 0.7.0
  */
 int dqlitepy_session_run_transaction(dqlitepy_handle session,
                                      dqlitepy_transaction_callback callback,
@@ -961,7 +942,6 @@ int dqlitepy_session_run_transaction(dqlitepy_handle session,
  * @param session the session
  * @note Blocks until the interrupted calls have returned, except in a callback of such a call.
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID (not a session)
- * @since 0.2.0
  */
 int dqlitepy_session_close(dqlitepy_handle session);
 
@@ -974,7 +954,6 @@ int dqlitepy_session_close(dqlitepy_handle session);
  *
  * @note Blocks as dqlitepy_node_stop, for each node.
  * @return DQLITEPY_OK, also without such nodes, or as dqlitepy_node_stop
- * @since 0.7.0
  */
 int dqlitepy_shutdown(void);
 
@@ -985,10 +964,9 @@ int dqlitepy_shutdown(void);
  * with code 0 if it has moved damaged files aside.
  *
  * Closing, finalizing, releasing, stopping or destroying the handle 0 keeps an earlier error and its codes, although that call
- * fails. So the error can still be read after the clean-up. Since 0.7.0.
+ * fails. So the error can still be read after the clean-up.
  *
  * @return a copy, which the caller frees with dqlitepy_free; NULL if no call of this thread has failed yet
- * @since 0.1.0
  */
 char *dqlitepy_last_error(void);
 
@@ -997,7 +975,6 @@ char *dqlitepy_last_error(void);
  *
  * @param ptr the string, which must not be used again; NULL is allowed. The static result of dqlitepy_version_string is
  *   left alone
- * @since 0.1.0
  */
 void dqlitepy_free(void *ptr);
 
@@ -1005,16 +982,12 @@ void dqlitepy_free(void *ptr);
 
 /**
  * Returns the code of the last failed call of this thread; 0 if none has failed yet.
- *
- * @since 0.2.0
  */
 int dqlitepy_last_error_code(void);
 
 /**
  * Returns SQLite's extended result code of this thread's last failed call, such as 2067 for a UNIQUE constraint. Returns 0 if
  * the error did not come from SQLite.
- *
- * @since 0.2.0
  */
 int dqlitepy_last_sqlite_code(void);
 
@@ -1022,7 +995,6 @@ int dqlitepy_last_sqlite_code(void);
  * Returns the versions of the embedded dqlite and SQLite, such as "dqlite 1.18.7, SQLite 3.55.0".
  *
  * @return a static string, which must not be freed
- * @since 0.2.0
  */
 const char *dqlitepy_engine_version(void);
 
@@ -1034,7 +1006,6 @@ const char *dqlitepy_engine_version(void);
  * @param msecs milliseconds; 0 restores the default
  * @note Does not block.
  * @return DQLITEPY_OK or DQLITEPY_INVALID (`what` is none of these constants)
- * @since 0.2.0
  */
 int dqlitepy_set_default_timeout(int what,
                                  unsigned int msecs);
@@ -1049,7 +1020,6 @@ int dqlitepy_set_default_timeout(int what,
  * @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_NOMEM
- * @since 0.4.0
  */
 int dqlitepy_json_quote_integers(const char *json,
                                  char **json_out);
@@ -1060,7 +1030,6 @@ int dqlitepy_json_quote_integers(const char *json,
  * @param code a code that a function has returned
  * @note Does not block.
  * @return a static string that must not be freed, or NULL if there is no such code
- * @since 0.5.0
  */
 const char *dqlitepy_code_name(int code);
 
@@ -1072,7 +1041,6 @@ const char *dqlitepy_code_name(int code);
  * @param sqlite_code a code such as dqlitepy_session_sqlite_code returns
  * @note Does not block.
  * @return a static string that must not be freed, or NULL if the code is no error of SQLite
- * @since 0.6.0
  */
 const char *dqlitepy_sqlite_code_name(int sqlite_code);
 
@@ -1089,7 +1057,6 @@ const char *dqlitepy_sqlite_code_name(int sqlite_code);
  * @param handle a node, client, session, statement, rows, queue, pager or lease
  * @note Does not block.
  * @return a copy, which the caller frees with dqlitepy_free; NULL if no call has failed yet or the handle is not valid
- * @since 0.6.0
  */
 char *dqlitepy_handle_last_error(dqlitepy_handle handle);
 
@@ -1099,7 +1066,6 @@ char *dqlitepy_handle_last_error(dqlitepy_handle handle);
  * @param handle as for dqlitepy_handle_last_error
  * @note Does not block.
  * @return the code; DQLITEPY_OK if no call has failed yet; DQLITEPY_NOTFOUND if the handle is not valid
- * @since 0.6.0
  */
 int dqlitepy_handle_error_code(dqlitepy_handle handle);
 
@@ -1109,7 +1075,6 @@ int dqlitepy_handle_error_code(dqlitepy_handle handle);
  * @param handle as for dqlitepy_handle_last_error
  * @note Does not block.
  * @return the code; 0 if the error did not come from SQLite, no call has failed yet, or the handle is not valid
- * @since 0.6.0
  */
 int dqlitepy_handle_sqlite_code(dqlitepy_handle handle);
 
@@ -1124,7 +1089,6 @@ int dqlitepy_handle_sqlite_code(dqlitepy_handle handle);
  * @param handle the node
  * @note Does not block.
  * @return a copy, which the caller frees with dqlitepy_free; NULL if no call has failed yet or the handle is not a node
- * @since 0.4.0
  */
 char *dqlitepy_node_last_error(dqlitepy_handle handle);
 
@@ -1136,7 +1100,6 @@ char *dqlitepy_node_last_error(dqlitepy_handle handle);
  * @param handle the node
  * @note Does not block.
  * @return the code; DQLITEPY_OK if no call has failed yet; DQLITEPY_NOTFOUND or DQLITEPY_INVALID if the handle is not a node
- * @since 0.4.0
  */
 int dqlitepy_node_error_code(dqlitepy_handle handle);
 
@@ -1148,7 +1111,6 @@ int dqlitepy_node_error_code(dqlitepy_handle handle);
  * @param handle the node
  * @note Does not block.
  * @return the code; 0 if the error did not come from SQLite, no call has failed yet, or the handle is not a node
- * @since 0.4.0
  */
 int dqlitepy_node_sqlite_code(dqlitepy_handle handle);
 
@@ -1160,7 +1122,6 @@ int dqlitepy_node_sqlite_code(dqlitepy_handle handle);
  * @param handle the client
  * @note Does not block.
  * @return a copy, which the caller frees with dqlitepy_free; NULL if no call has failed yet or the handle is not a client
- * @since 0.4.0
  */
 char *dqlitepy_client_last_error(dqlitepy_handle handle);
 
@@ -1172,7 +1133,6 @@ char *dqlitepy_client_last_error(dqlitepy_handle handle);
  * @param handle the client
  * @note Does not block.
  * @return the code; DQLITEPY_OK if no call has failed yet; DQLITEPY_NOTFOUND or DQLITEPY_INVALID if the handle is not a client
- * @since 0.4.0
  */
 int dqlitepy_client_error_code(dqlitepy_handle handle);
 
@@ -1193,7 +1153,6 @@ int dqlitepy_client_error_code(dqlitepy_handle handle);
  * @note Blocks until the leader has answered, for the node's timeout at most. The session uses the same timeout.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_MISUSE (the node does not run), DQLITEPY_NOLEADER,
  *   DQLITEPY_SHUTDOWN, DQLITEPY_STOPPED, DQLITEPY_TIMEOUT, DQLITEPY_RETRY or DQLITEPY_INTERNAL
- * @since 0.2.0
  */
 int dqlitepy_session_open(dqlitepy_handle node,
                           const char *db_name,
@@ -1208,7 +1167,6 @@ int dqlitepy_session_open(dqlitepy_handle node,
  * @param session_out receives the session, which the caller closes with dqlitepy_session_close; 0 on failure
  * @note Blocks until the leader has answered, 30 s at most (dqlitepy_set_default_timeout).
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT, DQLITEPY_RETRY or DQLITEPY_INTERNAL
- * @since 0.2.0
  */
 int dqlitepy_session_open_addresses(const char *addresses_csv,
                                     const char *db_name,
@@ -1218,7 +1176,7 @@ int dqlitepy_session_open_addresses(const char *addresses_csv,
  * Executes one SQL statement and returns its rows.
  *
  * The first rows have arrived when the function returns. A write is final once its rows have been read up to DQLITEPY_DONE or
- * closed without an error. Since 0.7.0, another statement on the session first receives the remaining rows into memory. It does
+ * closed without an error. Another statement on the session first receives the remaining rows into memory. It does
  * not run if they end with an error, which it returns, or exceed 64 MiB, which gives DQLITEPY_MISUSE. Calls that run no statement
  * return DQLITEPY_MISUSE while more rows are to come. A ROLLBACK runs even after an error among the rows. If they are too many or
  * too late, it closes the connection: they end with SQLITE_ABORT_ROLLBACK, and ROLLBACK TO loses the whole transaction.
@@ -1230,7 +1188,6 @@ int dqlitepy_session_open_addresses(const char *addresses_csv,
  * @param rows_out receives the rows, which the caller closes with dqlitepy_rows_close; 0 on failure
  * @note Blocks as dqlitepy_session_exec.
  * @return as dqlitepy_session_exec
- * @since 0.2.0
  */
 int dqlitepy_session_query(dqlitepy_handle session,
                            const char *sql,
@@ -1251,7 +1208,6 @@ int dqlitepy_session_query(dqlitepy_handle session,
  * @param tail_out receives how many bytes belong to this statement, so that the next one can be prepared; may be NULL
  * @note Blocks until the leader has answered, for the session's timeout at most.
  * @return as dqlitepy_session_exec, never DQLITEPY_UNKNOWN
- * @since 0.2.0
  */
 int dqlitepy_session_prepare(dqlitepy_handle session,
                              const char *sql,
@@ -1275,7 +1231,6 @@ int dqlitepy_session_prepare(dqlitepy_handle session,
  * @param mode DQLITEPY_DEFERRED, DQLITEPY_IMMEDIATE, DQLITEPY_EXCLUSIVE or DQLITEPY_READ_ONLY
  * @note Blocks as dqlitepy_session_exec.
  * @return as dqlitepy_session_exec
- * @since 0.2.0
  */
 int dqlitepy_session_begin(dqlitepy_handle session,
                            int mode);
@@ -1289,7 +1244,6 @@ int dqlitepy_session_begin(dqlitepy_handle session,
  *   dqlitepy_session_rollback, and check whether the transaction was applied before you repeat it. Any other code: the
  *   transaction was not applied. After DQLITEPY_TRANSACTION_LOST, call dqlitepy_session_rollback. After DQLITEPY_SQL + 5
  *   (SQLITE_BUSY), commit again or roll back
- * @since 0.2.0
  */
 int dqlitepy_session_commit(dqlitepy_handle session);
 
@@ -1299,7 +1253,6 @@ int dqlitepy_session_commit(dqlitepy_handle session);
  * @param session the session
  * @note Blocks as dqlitepy_session_exec.
  * @return as dqlitepy_session_exec; DQLITEPY_SQL + 1 without a transaction
- * @since 0.2.0
  */
 int dqlitepy_session_rollback(dqlitepy_handle session);
 
@@ -1310,7 +1263,6 @@ int dqlitepy_session_rollback(dqlitepy_handle session);
  * @param name NUL-terminated UTF-8 of any content; it needs no quotes
  * @note Blocks as dqlitepy_session_exec.
  * @return as dqlitepy_session_exec
- * @since 0.2.0
  */
 int dqlitepy_session_savepoint(dqlitepy_handle session, const char *name);
 
@@ -1322,7 +1274,6 @@ int dqlitepy_session_savepoint(dqlitepy_handle session, const char *name);
  * @param name as for dqlitepy_session_savepoint
  * @note Blocks as dqlitepy_session_exec.
  * @return as dqlitepy_session_exec, or as dqlitepy_session_commit if it commits
- * @since 0.2.0
  */
 int dqlitepy_session_release(dqlitepy_handle session,
                              const char *name);
@@ -1334,7 +1285,6 @@ int dqlitepy_session_release(dqlitepy_handle session,
  * @param name as for dqlitepy_session_savepoint
  * @note Blocks as dqlitepy_session_exec.
  * @return as dqlitepy_session_exec
- * @since 0.2.0
  */
 int dqlitepy_session_rollback_to(dqlitepy_handle session, const char *name);
 
@@ -1346,7 +1296,6 @@ int dqlitepy_session_rollback_to(dqlitepy_handle session, const char *name);
  * @param inside_out receives 1 or 0
  * @note Does not block, even during a call of another thread.
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
- * @since 0.2.0
  */
 int dqlitepy_session_in_transaction(dqlitepy_handle session,
                                     int *inside_out);
@@ -1361,7 +1310,6 @@ int dqlitepy_session_in_transaction(dqlitepy_handle session,
  * @param session the session
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
- * @since 0.2.0
  */
 int dqlitepy_session_interrupt(dqlitepy_handle session);
 
@@ -1372,7 +1320,6 @@ int dqlitepy_session_interrupt(dqlitepy_handle session);
  * @param msecs milliseconds; 0: the value of dqlitepy_set_default_timeout (default: 30000)
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
- * @since 0.2.0
  */
 int dqlitepy_session_set_timeout(dqlitepy_handle session, unsigned int msecs);
 
@@ -1388,7 +1335,6 @@ int dqlitepy_session_set_timeout(dqlitepy_handle session, unsigned int msecs);
  * @param msecs milliseconds (default: 10000); 0: one attempt
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
- * @since 0.2.0
  */
 int dqlitepy_session_set_busy_timeout(dqlitepy_handle session,
                                       unsigned int msecs);
@@ -1413,7 +1359,6 @@ int dqlitepy_session_set_busy_timeout(dqlitepy_handle session,
  *   ignored
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_NOTFOUND
- * @since 0.2.0
  */
 int dqlitepy_session_set_read_mode(dqlitepy_handle session,
                                    int mode,
@@ -1441,7 +1386,6 @@ int dqlitepy_session_set_read_mode(dqlitepy_handle session,
  * @note Blocks until the database changes. When the session's timeout expires, the call asks the leader for the version, as
  *   dqlitepy_session_database_version does. dqlitepy_queue_session_await_change does not block.
  * @return DQLITEPY_OK, DQLITEPY_TIMEOUT (no change), DQLITEPY_INTERRUPTED, or as dqlitepy_session_database_version
- * @since 0.2.0
  */
 int dqlitepy_session_await_change(dqlitepy_handle session,
                                   uint64_t since,
@@ -1457,7 +1401,6 @@ int dqlitepy_session_await_change(dqlitepy_handle session,
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_SHUTDOWN or DQLITEPY_STOPPED. DQLITEPY_NOLEADER if no
  *   leader confirms the version, or if the node has not caught up. DQLITEPY_MISUSE if the session is closed, or if the call
  *   would have to ask a leader that runs go-dqlite
- * @since 0.2.0
  */
 int dqlitepy_session_database_version(dqlitepy_handle session,
                                       uint64_t *version_out);
@@ -1480,7 +1423,6 @@ int dqlitepy_session_database_version(dqlitepy_handle session,
  * @param bytes the limit, for the rows as the protocol encodes them; 0 (default): none
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
- * @since 0.2.0
  */
 int dqlitepy_session_set_max_result(dqlitepy_handle session,
                                     uint64_t bytes);
@@ -1495,7 +1437,6 @@ int dqlitepy_session_set_max_result(dqlitepy_handle session,
  * @param deferred not 0: allow it; 0 (default): always check the text
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
- * @since 0.4.0
  */
 int dqlitepy_session_set_deferred_prepare(dqlitepy_handle session, int deferred);
 
@@ -1515,7 +1456,6 @@ int dqlitepy_session_set_deferred_prepare(dqlitepy_handle session, int deferred)
  * @param mode DQLITEPY_FOREIGN_KEYS_DEFAULT, DQLITEPY_FOREIGN_KEYS_KEEP_ROWS or DQLITEPY_FOREIGN_KEYS_OFF
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
- * @since 0.6.0
  */
 int dqlitepy_session_set_foreign_keys(dqlitepy_handle session,
                                       int mode);
@@ -1525,7 +1465,7 @@ int dqlitepy_session_set_foreign_keys(dqlitepy_handle session,
  *
  * The session records a transaction's statements, their values and a hash of their results. If the leader is lost and the
  * transaction is known not to be committed, the session runs it again on the next leader. If every result is the same, the call
- * continues. Otherwise it returns DQLITEPY_TRANSACTION_LOST. Since 0.7.0, the session also avoids SQLITE_BUSY_SNAPSHOT if the
+ * continues. Otherwise it returns DQLITEPY_TRANSACTION_LOST. The session also avoids SQLITE_BUSY_SNAPSHOT if the
  * transaction's reads are unchanged. A transaction that had the write lock continues only if nobody has committed since.
  * See docs/using/replay.md.
  *
@@ -1535,7 +1475,6 @@ int dqlitepy_session_set_foreign_keys(dqlitepy_handle session,
  * @note Blocks only while another thread uses the session.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_TIMEOUT or DQLITEPY_MISUSE (the session has a transaction or
  *   unread rows)
- * @since 0.6.0
  */
 int dqlitepy_session_set_replay(dqlitepy_handle session,
                                 uint64_t max_bytes);
@@ -1547,7 +1486,6 @@ int dqlitepy_session_set_replay(dqlitepy_handle session,
  * @param address_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
  * @note Blocks as dqlitepy_session_open.
  * @return as dqlitepy_session_open
- * @since 0.2.0
  */
 int dqlitepy_session_leader(dqlitepy_handle session, char **address_out);
 
@@ -1561,7 +1499,6 @@ int dqlitepy_session_leader(dqlitepy_handle session, char **address_out);
  * @note Does not block.
  * @return a copy, which the caller frees with dqlitepy_free; NULL if no call has failed yet or the handle is not a
  *   session
- * @since 0.2.0
  */
 char *dqlitepy_session_last_error(dqlitepy_handle session);
 
@@ -1574,7 +1511,6 @@ char *dqlitepy_session_last_error(dqlitepy_handle session);
  * @note Does not block.
  * @return the code; DQLITEPY_OK if no call has failed yet; DQLITEPY_NOTFOUND or DQLITEPY_INVALID if the handle is not a
  *   session
- * @since 0.2.0
  */
 int dqlitepy_session_error_code(dqlitepy_handle session);
 
@@ -1586,7 +1522,6 @@ int dqlitepy_session_error_code(dqlitepy_handle session);
  * @param session the session
  * @note Does not block.
  * @return the code; 0 if the error did not come from SQLite, no call has failed yet, or the handle is not a session
- * @since 0.2.0
  */
 int dqlitepy_session_sqlite_code(dqlitepy_handle session);
 
@@ -1599,10 +1534,9 @@ int dqlitepy_session_sqlite_code(dqlitepy_handle session);
  * @param session a session without a transaction, unread rows, temporary objects or a lease
  * @param restriction DQLITEPY_RESTRICT_OWN_DATABASE or DQLITEPY_RESTRICT_READ_ONLY
  * @note Blocks until the leader has confirmed the restriction, at most for the session's timeout.
- * @return DQLITEPY_OK, DQLITEPY_MISUSE (the session is not as described, or the leader is too old), 1014 (the database of a
+ * @return DQLITEPY_OK, DQLITEPY_MISUSE (the session is not as described, or the leader runs go-dqlite), 1014 (the database of a
  *   read-only session does not exist), 1023 (the leader does not offer its extensions to readers), or a code of
  *   dqlitepy_session_open
- * @since 0.6.0
  */
 int dqlitepy_session_restrict(dqlitepy_handle session,
                               int restriction);
@@ -1617,7 +1551,6 @@ int dqlitepy_session_restrict(dqlitepy_handle session,
  * @param msecs milliseconds, at most 16777215; 0 (default): no limit
  * @note Waits for a running call of the session.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the session is not as described)
- * @since 0.7.0
  */
 int dqlitepy_session_set_idle_lock_timeout(dqlitepy_handle session,
                                            unsigned int msecs);
@@ -1630,7 +1563,6 @@ int dqlitepy_session_set_idle_lock_timeout(dqlitepy_handle session,
  * @param data is passed to the callback; may be NULL
  * @note Blocks as dqlitepy_session_run_transaction.
  * @return as dqlitepy_session_run_transaction
- * @since 0.9.0
  */
 int dqlitepy_session_run_exclusive(dqlitepy_handle session, dqlitepy_transaction_callback callback, void *data);
 
@@ -1643,7 +1575,6 @@ int dqlitepy_session_run_exclusive(dqlitepy_handle session, dqlitepy_transaction
  * @param statement_out receives the statement, which the caller ends with dqlitepy_statement_finalize; 0 on failure
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_NOMEM, DQLITEPY_SHUTDOWN or DQLITEPY_STOPPED
- * @since 0.9.0
  */
 int dqlitepy_session_prepare_unchecked(dqlitepy_handle session,
                                        const char *sql,
@@ -1666,7 +1597,6 @@ int dqlitepy_session_prepare_unchecked(dqlitepy_handle session,
  * @note Blocks as dqlitepy_session_exec, with one timeout for all statements.
  * @return DQLITEPY_OK: committed once. DQLITEPY_UNKNOWN: perhaps committed. DQLITEPY_MISUSE: a transaction is open, or a statement
  *   begins or ends one, and nothing has run. Otherwise as dqlitepy_session_exec, and nothing was changed
- * @since 0.9.0
  */
 int dqlitepy_session_run_whole(dqlitepy_handle session,
                                const dqlitepy_handle *statements,
@@ -1685,7 +1615,6 @@ int dqlitepy_session_run_whole(dqlitepy_handle session,
  * @note Blocks only while another thread uses the session.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_TIMEOUT, DQLITEPY_SHUTDOWN, DQLITEPY_STOPPED, or DQLITEPY_MISUSE
  *   inside a transaction
- * @since 0.9.0
  */
 int dqlitepy_session_set_pipelined_commits(dqlitepy_handle session,
                                            int is_on);
@@ -1699,7 +1628,6 @@ int dqlitepy_session_set_pipelined_commits(dqlitepy_handle session,
  * @param count_out receives the number
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
- * @since 0.2.0
  */
 int dqlitepy_statement_parameter_count(dqlitepy_handle statement, int *count_out);
 
@@ -1711,7 +1639,6 @@ int dqlitepy_statement_parameter_count(dqlitepy_handle statement, int *count_out
  * @param index_out receives the index; 0 on failure
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND (statement or name) or DQLITEPY_INVALID
- * @since 0.2.0
  */
 int dqlitepy_statement_parameter_index(dqlitepy_handle statement, const char *name, int *index_out);
 
@@ -1724,7 +1651,6 @@ int dqlitepy_statement_parameter_index(dqlitepy_handle statement, const char *na
  *   parameter
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID (no such index)
- * @since 0.2.0
  */
 int dqlitepy_statement_parameter_name(dqlitepy_handle statement, int index, char **name_out);
 
@@ -1738,7 +1664,6 @@ int dqlitepy_statement_parameter_name(dqlitepy_handle statement, int index, char
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND, DQLITEPY_INVALID (no such index) or DQLITEPY_MISUSE (another thread uses the
  *   statement)
- * @since 0.2.0
  */
 int dqlitepy_statement_bind_null(dqlitepy_handle statement, int index);
 
@@ -1750,7 +1675,6 @@ int dqlitepy_statement_bind_null(dqlitepy_handle statement, int index);
  * @param value the integer
  * @note Does not block.
  * @return as dqlitepy_statement_bind_null
- * @since 0.2.0
  */
 int dqlitepy_statement_bind_int64(dqlitepy_handle statement, int index, int64_t value);
 
@@ -1762,7 +1686,6 @@ int dqlitepy_statement_bind_int64(dqlitepy_handle statement, int index, int64_t 
  * @param value the double
  * @note Does not block.
  * @return as dqlitepy_statement_bind_null
- * @since 0.2.0
  */
 int dqlitepy_statement_bind_double(dqlitepy_handle statement, int index, double value);
 
@@ -1774,7 +1697,6 @@ int dqlitepy_statement_bind_double(dqlitepy_handle statement, int index, double 
  * @param value 0 for false, any other value for true
  * @note Does not block.
  * @return as dqlitepy_statement_bind_null
- * @since 0.2.0
  */
 int dqlitepy_statement_bind_bool(dqlitepy_handle statement, int index, int value);
 
@@ -1787,7 +1709,6 @@ int dqlitepy_statement_bind_bool(dqlitepy_handle statement, int index, int value
  * @param size bytes of `text`; negative: `text` ends with a NUL
  * @note Does not block.
  * @return as dqlitepy_statement_bind_null; DQLITEPY_SQL + 18 for more than 1000000000 bytes
- * @since 0.2.0
  */
 int dqlitepy_statement_bind_text(dqlitepy_handle statement, int index, const char *text, int64_t size);
 
@@ -1800,7 +1721,6 @@ int dqlitepy_statement_bind_text(dqlitepy_handle statement, int index, const cha
  * @param size the number of bytes
  * @note Does not block.
  * @return as dqlitepy_statement_bind_null; DQLITEPY_SQL + 18 for more than 1000000000 bytes
- * @since 0.2.0
  */
 int dqlitepy_statement_bind_blob(dqlitepy_handle statement, int index, const void *data, uint64_t size);
 
@@ -1814,7 +1734,6 @@ int dqlitepy_statement_bind_blob(dqlitepy_handle statement, int index, const voi
  * @param nanoseconds nanoseconds to add to `seconds`
  * @note Does not block.
  * @return as dqlitepy_statement_bind_null; DQLITEPY_INVALID also for a year outside that range
- * @since 0.2.0
  */
 int dqlitepy_statement_bind_time(dqlitepy_handle statement, int index, int64_t seconds, unsigned int nanoseconds);
 
@@ -1827,7 +1746,6 @@ int dqlitepy_statement_bind_time(dqlitepy_handle statement, int index, int64_t s
  * @param count the number of parameters of the statement
  * @note Does not block.
  * @return as the functions that bind one value; DQLITEPY_INVALID also if `count` is not the number of parameters
- * @since 0.2.0
  */
 int dqlitepy_statement_bind_values(dqlitepy_handle statement,
                                    const dqlitepy_value *values,
@@ -1839,7 +1757,6 @@ int dqlitepy_statement_bind_values(dqlitepy_handle statement,
  * @param statement the statement
  * @note Does not block.
  * @return as dqlitepy_statement_bind_null
- * @since 0.2.0
  */
 int dqlitepy_statement_clear_bindings(dqlitepy_handle statement);
 
@@ -1850,7 +1767,6 @@ int dqlitepy_statement_clear_bindings(dqlitepy_handle statement);
  * @param statement the statement
  * @note Does not block.
  * @return as dqlitepy_statement_bind_null
- * @since 0.2.0
  */
 int dqlitepy_statement_reset(dqlitepy_handle statement);
 
@@ -1860,7 +1776,6 @@ int dqlitepy_statement_reset(dqlitepy_handle statement);
  * @param statement the statement, whose handle is invalid afterwards
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
- * @since 0.2.0
  */
 int dqlitepy_statement_finalize(dqlitepy_handle statement);
 
@@ -1875,7 +1790,6 @@ int dqlitepy_statement_finalize(dqlitepy_handle statement);
  * @param mode DQLITEPY_DEFERRED, DQLITEPY_IMMEDIATE, DQLITEPY_EXCLUSIVE, or DQLITEPY_AUTOCOMMIT (default)
  * @note Does not block.
  * @return as dqlitepy_statement_bind_null
- * @since 0.6.0
  */
 int dqlitepy_statement_set_begin(dqlitepy_handle statement,
                                  int mode);
@@ -1890,7 +1804,6 @@ int dqlitepy_statement_set_begin(dqlitepy_handle statement,
  * @note Blocks as dqlitepy_session_exec.
  * @return as dqlitepy_session_exec. Also DQLITEPY_MISUSE if the statement's session is closed, or if another thread is using the
  *   statement
- * @since 0.2.0
  */
 int dqlitepy_statement_exec(dqlitepy_handle statement,
                             int64_t *last_insert_id_out,
@@ -1903,7 +1816,6 @@ int dqlitepy_statement_exec(dqlitepy_handle statement,
  * @param rows_out receives the rows, which the caller closes with dqlitepy_rows_close; 0 on failure
  * @note Blocks as dqlitepy_session_exec.
  * @return as dqlitepy_statement_exec
- * @since 0.2.0
  */
 int dqlitepy_statement_query(dqlitepy_handle statement, dqlitepy_handle *rows_out);
 
@@ -1913,7 +1825,6 @@ int dqlitepy_statement_query(dqlitepy_handle statement, dqlitepy_handle *rows_ou
  * @param statement the statement
  * @note Does not block.
  * @return as dqlitepy_statement_bind_null
- * @since 0.2.0
  */
 int dqlitepy_statement_add_batch(dqlitepy_handle statement);
 
@@ -1928,7 +1839,6 @@ int dqlitepy_statement_add_batch(dqlitepy_handle statement);
  * @param rows_affected_out receives the number of changed rows of all sets, 0 on failure; may be NULL
  * @note Blocks as dqlitepy_session_exec.
  * @return as dqlitepy_statement_exec; DQLITEPY_MISUSE also for a statement that only reads
- * @since 0.2.0
  */
 int dqlitepy_statement_exec_batch(dqlitepy_handle statement,
                                   int64_t *rows_affected_out);
@@ -1942,7 +1852,6 @@ int dqlitepy_statement_exec_batch(dqlitepy_handle statement,
  * @param count_out receives the number
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND, DQLITEPY_INVALID or DQLITEPY_MISUSE (another thread reads these rows)
- * @since 0.2.0
  */
 int dqlitepy_rows_column_count(dqlitepy_handle rows, int *count_out);
 
@@ -1954,7 +1863,6 @@ int dqlitepy_rows_column_count(dqlitepy_handle rows, int *count_out);
  * @param name_out receives a NUL-terminated string that is valid until the rows are closed and must not be freed
  * @note Does not block.
  * @return as dqlitepy_rows_column_count
- * @since 0.2.0
  */
 int dqlitepy_rows_column_name(dqlitepy_handle rows, int column, const char **name_out);
 
@@ -1968,7 +1876,6 @@ int dqlitepy_rows_column_name(dqlitepy_handle rows, int column, const char **nam
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND, DQLITEPY_INVALID (no such column) or DQLITEPY_MISUSE (there is no row, or
  *   another thread reads these rows)
- * @since 0.2.0
  */
 int dqlitepy_rows_column_type(dqlitepy_handle rows, int column, int *type_out);
 
@@ -1980,7 +1887,6 @@ int dqlitepy_rows_column_type(dqlitepy_handle rows, int column, int *type_out);
  * @param value_out receives the value; 0 for NULL
  * @note Does not block.
  * @return as dqlitepy_rows_column_type; DQLITEPY_INVALID also for a value of another type
- * @since 0.2.0
  */
 int dqlitepy_rows_column_int64(dqlitepy_handle rows, int column, int64_t *value_out);
 
@@ -1992,7 +1898,6 @@ int dqlitepy_rows_column_int64(dqlitepy_handle rows, int column, int64_t *value_
  * @param value_out receives the value; 0 for NULL
  * @note Does not block.
  * @return as dqlitepy_rows_column_type; DQLITEPY_INVALID also for a value of another type
- * @since 0.2.0
  */
 int dqlitepy_rows_column_double(dqlitepy_handle rows, int column, double *value_out);
 
@@ -2006,7 +1911,6 @@ int dqlitepy_rows_column_double(dqlitepy_handle rows, int column, double *value_
  * @param size_out receives the number of bytes
  * @note Does not block.
  * @return as dqlitepy_rows_column_type; DQLITEPY_INVALID also for a value of another type
- * @since 0.2.0
  */
 int dqlitepy_rows_column_text(dqlitepy_handle rows,
                               int column,
@@ -2022,7 +1926,6 @@ int dqlitepy_rows_column_text(dqlitepy_handle rows,
  * @param size_out receives the number of bytes
  * @note Does not block.
  * @return as dqlitepy_rows_column_text
- * @since 0.2.0
  */
 int dqlitepy_rows_column_blob(dqlitepy_handle rows, int column, const void **data_out, uint64_t *size_out);
 
@@ -2037,7 +1940,6 @@ int dqlitepy_rows_column_blob(dqlitepy_handle rows, int column, const void **dat
  * @param rows_out receives how many rows were written
  * @note Blocks as dqlitepy_rows_step, and only if no row has arrived.
  * @return as dqlitepy_rows_step: DQLITEPY_ROW with one row or more, DQLITEPY_DONE with none
- * @since 0.2.0
  */
 int dqlitepy_rows_fetch(dqlitepy_handle rows,
                         dqlitepy_value *values,
@@ -2053,7 +1955,6 @@ int dqlitepy_rows_fetch(dqlitepy_handle rows,
  * @param rows the rows
  * @note Blocks for the session's timeout at most, also with the rows of a queue.
  * @return DQLITEPY_OK, or an error of dqlitepy_rows_step
- * @since 0.5.0
  */
 int dqlitepy_rows_buffer(dqlitepy_handle rows);
 
@@ -2067,7 +1968,6 @@ int dqlitepy_rows_buffer(dqlitepy_handle rows);
  * @param enabled 0 to disable, any other value to enable
  * @note Blocks only while another thread uses the session.
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND, DQLITEPY_INVALID, DQLITEPY_TIMEOUT or DQLITEPY_MISUSE (rows are still arriving)
- * @since 0.5.0
  */
 int dqlitepy_session_set_column_info(dqlitepy_handle session,
                                      int enabled);
@@ -2081,7 +1981,6 @@ int dqlitepy_session_set_column_info(dqlitepy_handle session,
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND, DQLITEPY_INVALID or DQLITEPY_MISUSE (dqlitepy_session_set_column_info was not called,
  *   or the leader runs go-dqlite)
- * @since 0.5.0
  */
 int dqlitepy_rows_column_info(dqlitepy_handle rows,
                               int column,
@@ -2098,7 +1997,6 @@ int dqlitepy_rows_column_info(dqlitepy_handle rows,
  * @param complete_out receives 1 if all rows have arrived, so that no later call on them blocks, and otherwise 0
  * @note Does not block.
  * @return as dqlitepy_rows_column_info, but without `types` no descriptions are needed
- * @since 0.10.0
  */
 int dqlitepy_rows_head(dqlitepy_handle rows,
                        const char **names,
@@ -2115,7 +2013,6 @@ int dqlitepy_rows_head(dqlitepy_handle rows,
  * @param read_only_out receives 1 if the statement only reads, and 0 if it may write or controls a transaction; may be NULL
  * @note Blocks for one round trip to the leader, and for the session's timeout at most.
  * @return as dqlitepy_session_prepare; DQLITEPY_MISUSE also if the leader runs go-dqlite
- * @since 0.5.0
  */
 int dqlitepy_statement_describe(dqlitepy_handle statement,
                                 int *columns_out,
@@ -2129,7 +2026,6 @@ int dqlitepy_statement_describe(dqlitepy_handle statement,
  * @param column_out has its `size` set, and receives strings that are valid until the statement is described again or finalized
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND, DQLITEPY_INVALID or DQLITEPY_MISUSE (the statement was not described)
- * @since 0.5.0
  */
 int dqlitepy_statement_column_info(dqlitepy_handle statement,
                                    int column,
@@ -2151,7 +2047,6 @@ int dqlitepy_statement_column_info(dqlitepy_handle statement,
  * @param lease_out receives the lease, which the caller closes with dqlitepy_lease_close; 0 on failure
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_MISUSE or DQLITEPY_INTERNAL
- * @since 0.5.0
  */
 int dqlitepy_lease_open(dqlitepy_handle session,
                         const char *name,
@@ -2170,7 +2065,6 @@ int dqlitepy_lease_open(dqlitepy_handle session,
  *   the stop of the session's node.
  * @return DQLITEPY_OK (also if another holder remains), DQLITEPY_FULL (the cluster has 4096 leases), DQLITEPY_MISUSE (the leader runs
  *   go-dqlite), or as dqlitepy_session_exec. After any failure the handle is not the holder, and the call may be repeated
- * @since 0.5.0
  */
 int dqlitepy_lease_acquire(dqlitepy_handle lease,
                            uint32_t wait_ms,
@@ -2183,7 +2077,6 @@ int dqlitepy_lease_acquire(dqlitepy_handle lease,
  * @param ms_out receives milliseconds; 0 if the lease is not held. It then stays 0 until the lease is acquired again
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_NOTFOUND
- * @since 0.5.0
  */
 int dqlitepy_lease_remaining(dqlitepy_handle lease,
                              uint32_t *ms_out);
@@ -2200,7 +2093,6 @@ int dqlitepy_lease_remaining(dqlitepy_handle lease,
  * @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
  * @note Blocks until the leader has answered, for the timeout at most.
  * @return as dqlitepy_lease_acquire
- * @since 0.5.0
  */
 int dqlitepy_lease_status(dqlitepy_handle lease,
                           char **json_out);
@@ -2212,7 +2104,6 @@ int dqlitepy_lease_status(dqlitepy_handle lease,
  * @note Blocks until the release is committed: for the lease's remaining time or 2 s, whichever is longer, and for the timeout
  *   at most.
  * @return as dqlitepy_session_exec. After a failure the lease is no longer renewed, and expires
- * @since 0.5.0
  */
 int dqlitepy_lease_release(dqlitepy_handle lease);
 
@@ -2222,7 +2113,6 @@ int dqlitepy_lease_release(dqlitepy_handle lease);
  * @param lease the lease
  * @note Does not block. A waiting dqlitepy_lease_acquire returns DQLITEPY_SHUTDOWN after its present attempt.
  * @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_NOTFOUND
- * @since 0.5.0
  */
 int dqlitepy_lease_close(dqlitepy_handle lease);
 
@@ -2239,7 +2129,6 @@ int dqlitepy_lease_close(dqlitepy_handle lease);
  * @note Blocks only while another thread uses the session. The next statement takes one more round trip.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_TIMEOUT or DQLITEPY_MISUSE (the lease was not acquired, or the
  *   session has a transaction, unread rows or another lease)
- * @since 0.5.0
  */
 int dqlitepy_session_set_lease(dqlitepy_handle session,
                                dqlitepy_handle lease);
@@ -2256,7 +2145,6 @@ int dqlitepy_session_set_lease(dqlitepy_handle session,
  * @note Blocks only to roll back a transaction, and while another thread uses the session.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_TIMEOUT, DQLITEPY_SHUTDOWN, DQLITEPY_STOPPED or
  *   DQLITEPY_MISUSE (rows are still arriving). After a failure the session is not reset
- * @since 0.6.0
  */
 int dqlitepy_session_reset(dqlitepy_handle session);
 
@@ -2270,7 +2158,6 @@ int dqlitepy_session_reset(dqlitepy_handle session);
  *   NULL on failure. The text of a new session is empty
  * @note Blocks only while another thread uses the session.
  * @return as dqlitepy_session_reset
- * @since 0.6.0
  */
 int dqlitepy_session_state(dqlitepy_handle session,
                            int *flags_out,
@@ -2286,7 +2173,6 @@ int dqlitepy_session_state(dqlitepy_handle session,
  * @param saved a text of dqlitepy_session_state, from any process. A forged one can do no more than SQL on this session
  * @note Blocks as dqlitepy_session_reset.
  * @return as dqlitepy_session_reset; DQLITEPY_INVALID also if the text is malformed
- * @since 0.6.0
  */
 int dqlitepy_session_resume(dqlitepy_handle session,
                             const char *saved);
@@ -2308,7 +2194,6 @@ int dqlitepy_session_resume(dqlitepy_handle session,
  *   closes with dqlitepy_session_close. It receives 0 on failure, and if the session has temporary objects or attached databases
  * @note Does not block, even during a call of another thread. The spare session connects at its first statement.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_NOMEM, DQLITEPY_SHUTDOWN or DQLITEPY_STOPPED
- * @since 0.9.0
  */
 int dqlitepy_session_spare(dqlitepy_handle session,
                            dqlitepy_handle earlier,
@@ -2324,7 +2209,6 @@ int dqlitepy_session_spare(dqlitepy_handle session,
  * @param session the session
  * @note Blocks as dqlitepy_session_exec.
  * @return as dqlitepy_session_exec; roll back after a failure. DQLITEPY_MISUSE without such a transaction
- * @since 0.10.0
  */
 int dqlitepy_session_offer_lock(dqlitepy_handle session);
 
@@ -2338,7 +2222,6 @@ int dqlitepy_session_offer_lock(dqlitepy_handle session);
  * @param flags_out receives a sum of DQLITEPY_SQL_ROWS and DQLITEPY_SQL_COUNTERS; may be NULL
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_NOMEM
- * @since 0.10.0
  */
 int dqlitepy_sql_classify(const char *sql,
                           int64_t sql_size,
@@ -2353,7 +2236,6 @@ int dqlitepy_sql_classify(const char *sql,
  * @param rows_out receives the rows, which the caller closes with dqlitepy_rows_close; 0 on failure
  * @note Blocks as dqlitepy_session_exec.
  * @return as dqlitepy_statement_exec
- * @since 0.6.0
  */
 int dqlitepy_statement_run(dqlitepy_handle statement, dqlitepy_handle *rows_out);
 
@@ -2370,7 +2252,6 @@ int dqlitepy_statement_run(dqlitepy_handle statement, dqlitepy_handle *rows_out)
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, the error that has ended the rows, or DQLITEPY_MISUSE (rows are still
  *   arriving, another function has returned them, or a statement with RETURNING ran on a leader of go-dqlite)
- * @since 0.6.0
  */
 int dqlitepy_rows_changes(dqlitepy_handle rows,
                           int64_t *last_insert_id_out,
@@ -2389,7 +2270,6 @@ int dqlitepy_rows_changes(dqlitepy_handle rows,
  *   text is one INSERT, UPDATE or DELETE of at most 64 KiB without RETURNING; use dqlitepy_session_prepare then
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_NOMEM, DQLITEPY_SHUTDOWN or DQLITEPY_STOPPED
- * @since 0.7.0
  */
 int dqlitepy_session_prepare_write(dqlitepy_handle session,
                                    const char *sql,
@@ -2407,7 +2287,6 @@ int dqlitepy_session_prepare_write(dqlitepy_handle session,
  * @param changes_out receives `count` entries, also after a failure. The error belongs to the first that has not succeeded
  * @note Blocks as dqlitepy_session_exec, with one timeout for all statements.
  * @return as dqlitepy_statement_exec; DQLITEPY_MISUSE also without a transaction, or for another kind of statement
- * @since 0.7.0
  */
 int dqlitepy_session_exec_writes(dqlitepy_handle session,
                                  const dqlitepy_handle *statements,
@@ -2439,7 +2318,6 @@ int dqlitepy_session_exec_writes(dqlitepy_handle session,
  * @param queue_out receives the queue, which the caller closes with dqlitepy_queue_close; 0 on failure
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_INTERNAL (no file descriptor is left)
- * @since 0.2.0
  */
 int dqlitepy_queue_open(uint64_t capacity,
                         dqlitepy_handle *queue_out);
@@ -2453,7 +2331,6 @@ int dqlitepy_queue_open(uint64_t capacity,
  *   Remove it from the event loop before dqlitepy_queue_close
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
- * @since 0.2.0
  */
 int dqlitepy_queue_fd(dqlitepy_handle queue,
                       int *fd_out);
@@ -2467,7 +2344,6 @@ int dqlitepy_queue_fd(dqlitepy_handle queue,
  * @param count_out receives how many were fetched; fewer than `max` means that none is left
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
- * @since 0.2.0
  */
 int dqlitepy_queue_poll(dqlitepy_handle queue, dqlitepy_completion *completions, uint64_t max, uint64_t *count_out);
 
@@ -2482,7 +2358,6 @@ int dqlitepy_queue_poll(dqlitepy_handle queue, dqlitepy_completion *completions,
  * @param token the token of the requests
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND (no such request, or it has ended) or DQLITEPY_INVALID
- * @since 0.2.0
  */
 int dqlitepy_queue_cancel(dqlitepy_handle queue,
                           uint64_t token);
@@ -2496,7 +2371,6 @@ int dqlitepy_queue_cancel(dqlitepy_handle queue,
  * @param queue the queue
  * @note Blocks until the cancelled requests have ended.
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
- * @since 0.2.0
  */
 int dqlitepy_queue_close(dqlitepy_handle queue);
 
@@ -2509,7 +2383,6 @@ int dqlitepy_queue_close(dqlitepy_handle queue);
  * @param db_name as for dqlitepy_session_open
  * @note Does not block.
  * @return as described for dqlitepy_queue_open
- * @since 0.2.0
  */
 int dqlitepy_queue_session_open(dqlitepy_handle queue, uint64_t token, dqlitepy_handle node, const char *db_name);
 
@@ -2522,7 +2395,6 @@ int dqlitepy_queue_session_open(dqlitepy_handle queue, uint64_t token, dqlitepy_
  * @param db_name as for dqlitepy_session_open
  * @note Does not block.
  * @return as described for dqlitepy_queue_open
- * @since 0.2.0
  */
 int dqlitepy_queue_session_open_addresses(dqlitepy_handle queue,
                                           uint64_t token,
@@ -2541,7 +2413,6 @@ int dqlitepy_queue_session_open_addresses(dqlitepy_handle queue,
  * @param pool as for dqlitepy_set_tls
  * @note Blocks only to read the certificate and key files.
  * @return as described for dqlitepy_queue_open
- * @since 0.2.0
  */
 int dqlitepy_queue_session_open_tls(dqlitepy_handle queue,
                                     uint64_t token,
@@ -2559,7 +2430,6 @@ int dqlitepy_queue_session_open_tls(dqlitepy_handle queue,
  * @param session the session, whose handle is invalid from now on
  * @note Does not block.
  * @return as described for dqlitepy_queue_open
- * @since 0.2.0
  */
 int dqlitepy_queue_session_close(dqlitepy_handle queue, uint64_t token, dqlitepy_handle session);
 
@@ -2576,7 +2446,6 @@ int dqlitepy_queue_session_close(dqlitepy_handle queue, uint64_t token, dqlitepy
  * @param count the number of values
  * @note Does not block.
  * @return as described for dqlitepy_queue_open
- * @since 0.2.0
  */
 int dqlitepy_queue_session_exec(dqlitepy_handle queue,
                                 uint64_t token,
@@ -2602,7 +2471,6 @@ int dqlitepy_queue_session_exec(dqlitepy_handle queue,
  * @note Does not block.
  * @return as described for dqlitepy_queue_open, also DQLITEPY_MISUSE (the session is closed) and
  *   DQLITEPY_STOPPED
- * @since 0.2.0
  */
 int dqlitepy_queue_session_await_change(dqlitepy_handle queue,
                                         uint64_t token,
@@ -2626,7 +2494,6 @@ int dqlitepy_queue_session_await_change(dqlitepy_handle queue,
  * @param count the number of values
  * @note Does not block.
  * @return as described for dqlitepy_queue_open
- * @since 0.2.0
  */
 int dqlitepy_queue_session_query(dqlitepy_handle queue,
                                  uint64_t token,
@@ -2649,7 +2516,6 @@ int dqlitepy_queue_session_query(dqlitepy_handle queue,
  * @param sets the number of sets
  * @note Does not block.
  * @return as described for dqlitepy_queue_open
- * @since 0.2.0
  */
 int dqlitepy_queue_session_exec_batch(dqlitepy_handle queue,
                                       uint64_t token,
@@ -2671,7 +2537,6 @@ int dqlitepy_queue_session_exec_batch(dqlitepy_handle queue,
  * @param sql_size as for dqlitepy_session_exec
  * @note Does not block.
  * @return as described for dqlitepy_queue_open
- * @since 0.2.0
  */
 int dqlitepy_queue_session_prepare(dqlitepy_handle queue,
                                    uint64_t token,
@@ -2688,7 +2553,6 @@ int dqlitepy_queue_session_prepare(dqlitepy_handle queue,
  * @param statement the statement
  * @note Does not block.
  * @return as described for dqlitepy_queue_open
- * @since 0.2.0
  */
 int dqlitepy_queue_statement_exec(dqlitepy_handle queue,
                                   uint64_t token,
@@ -2703,7 +2567,6 @@ int dqlitepy_queue_statement_exec(dqlitepy_handle queue,
  * @param statement the statement
  * @note Does not block.
  * @return as described for dqlitepy_queue_open
- * @since 0.2.0
  */
 int dqlitepy_queue_statement_query(dqlitepy_handle queue,
                                    uint64_t token,
@@ -2718,7 +2581,6 @@ int dqlitepy_queue_statement_query(dqlitepy_handle queue,
  * @param statement the statement
  * @note Does not block.
  * @return as described for dqlitepy_queue_open
- * @since 0.2.0
  */
 int dqlitepy_queue_statement_exec_batch(dqlitepy_handle queue, uint64_t token, dqlitepy_handle statement);
 
@@ -2736,7 +2598,6 @@ int dqlitepy_queue_statement_exec_batch(dqlitepy_handle queue, uint64_t token, d
  * @param count the number of statements
  * @note Does not block.
  * @return as described for dqlitepy_queue_open
- * @since 0.9.0
  */
 int dqlitepy_queue_session_run_whole(dqlitepy_handle queue,
                                      uint64_t token,
@@ -2753,7 +2614,6 @@ int dqlitepy_queue_session_run_whole(dqlitepy_handle queue,
  *   rows, at a second call and on failure
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, or DQLITEPY_UNKNOWN if the results were lost for lack of memory
- * @since 0.9.0
  */
 int dqlitepy_rows_next_result(dqlitepy_handle rows,
                               dqlitepy_handle *next_out);
@@ -2769,7 +2629,6 @@ int dqlitepy_rows_next_result(dqlitepy_handle rows,
  * @param rows the rows
  * @note Does not block.
  * @return as described for dqlitepy_queue_open
- * @since 0.2.0
  */
 int dqlitepy_queue_rows_more(dqlitepy_handle queue,
                              uint64_t token,
@@ -2784,7 +2643,6 @@ int dqlitepy_queue_rows_more(dqlitepy_handle queue,
  * @param rows the rows, whose handle and borrowed values are invalid from now on
  * @note Does not block.
  * @return as described for dqlitepy_queue_open
- * @since 0.2.0
  */
 int dqlitepy_queue_rows_close(dqlitepy_handle queue, uint64_t token, dqlitepy_handle rows);
 
@@ -2803,7 +2661,6 @@ int dqlitepy_queue_rows_close(dqlitepy_handle queue, uint64_t token, dqlitepy_ha
  * @note Blocks as dqlitepy_session_exec.
  * @return as dqlitepy_session_exec. For DQLITEPY_REQUEST_WHOLE as dqlitepy_session_run_whole, and `tail` is then the position of the
  *   entry that has failed, from 1, or else 0
- * @since 0.10.0
  */
 int dqlitepy_session_request(dqlitepy_handle session,
                              uint64_t number,
@@ -2820,7 +2677,6 @@ int dqlitepy_session_request(dqlitepy_handle session,
  * @param result_out as for dqlitepy_session_request. Its `handle` is `rows` if still more follow, and otherwise 0
  * @note Blocks as dqlitepy_rows_step, but not if dqlitepy_queue_rows_more has completed since the last answer.
  * @return DQLITEPY_OK, or an error of dqlitepy_rows_step
- * @since 0.10.0
  */
 int dqlitepy_rows_answer(dqlitepy_handle rows, uint64_t number, dqlitepy_completion *result_out);
 
@@ -2834,7 +2690,6 @@ int dqlitepy_rows_answer(dqlitepy_handle rows, uint64_t number, dqlitepy_complet
  * @param number a number for dqlitepy_session_request or dqlitepy_rows_answer
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
- * @since 0.10.0
  */
 int dqlitepy_session_cancel(dqlitepy_handle session,
                             uint64_t number);
@@ -2850,7 +2705,6 @@ int dqlitepy_session_cancel(dqlitepy_handle session,
  * @param repeat_out receives 1 or 0
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
- * @since 0.10.0
  */
 int dqlitepy_session_may_repeat(dqlitepy_handle session,
                                 unsigned int attempts,
@@ -2868,7 +2722,6 @@ int dqlitepy_session_may_repeat(dqlitepy_handle session,
  * @param size the number of bytes
  * @note Does not block.
  * @return as described for dqlitepy_queue_open
- * @since 0.10.0
  */
 int dqlitepy_queue_session_request(dqlitepy_handle queue,
                                    uint64_t token,
@@ -2888,7 +2741,6 @@ int dqlitepy_queue_session_request(dqlitepy_handle queue,
  * @param uri as for dqlitepy_open
  * @note Does not block.
  * @return as described for dqlitepy_queue_open
- * @since 0.10.0
  */
 int dqlitepy_queue_session_open_uri(dqlitepy_handle queue,
                                     uint64_t token,
@@ -2903,7 +2755,6 @@ int dqlitepy_queue_session_open_uri(dqlitepy_handle queue,
  * @param uri_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_NOMEM
- * @since 0.10.0
  */
 int dqlitepy_absolute_uri(const char *uri, char **uri_out);
 
@@ -2927,7 +2778,6 @@ int dqlitepy_absolute_uri(const char *uri, char **uri_out);
  * @param api the sqlite3_api_routines table of the program's SQLite
  * @note Does not block.
  * @return SQLITE_OK (0) or SQLITE_ERROR (1)
- * @since 0.2.0
  */
 int sqlite3_dqlitepy_init(void *connection,
                           char **message_out,
@@ -2942,14 +2792,11 @@ int sqlite3_dqlitepy_init(void *connection,
  * @param address NUL-terminated UTF-8 string
  * @note Does not block.
  * @return the id; 0, with the last error set, if `address` is NULL or not UTF-8
- * @since 0.1.0
  */
 dqlitepy_node_id dqlitepy_generate_node_id(const char *address);
 
 /**
  * Returns the version of this library as major * 10000 + minor * 100 + patch.
- *
- * @since 0.1.0
  */
 int dqlitepy_version_number(void);
 
@@ -2957,7 +2804,6 @@ int dqlitepy_version_number(void);
  * Returns the version of this library, such as "0.3.0".
  *
  * @return a static string, which must not be freed
- * @since 0.1.0
  */
 char *dqlitepy_version_string(void);
 
@@ -2979,7 +2825,6 @@ char *dqlitepy_version_string(void);
  * @param handle_out receives the node, which the caller releases with dqlitepy_node_destroy; 0 on failure
  * @note Does not block, unless the disk does not answer.
  * @return DQLITEPY_OK or DQLITEPY_INVALID
- * @since 0.1.0
  */
 int dqlitepy_node_create(dqlitepy_node_id id,
                          const char *address,
@@ -2996,7 +2841,6 @@ int dqlitepy_node_create(dqlitepy_node_id id,
  * @param handle_out receives the node, which the caller releases with dqlitepy_node_destroy; 0 on failure
  * @note Does not block, unless the disk does not answer.
  * @return DQLITEPY_OK or DQLITEPY_INVALID
- * @since 0.1.0
  */
 int dqlitepy_node_create_with_cluster(dqlitepy_node_id id,
                                       const char *address,
@@ -3027,7 +2871,6 @@ int dqlitepy_node_create_with_cluster(dqlitepy_node_id id,
  *   already running), DQLITEPY_NOLEADER, DQLITEPY_SHUTDOWN, DQLITEPY_TIMEOUT, DQLITEPY_INTERRUPTED or DQLITEPY_INTERNAL (the
  *   port or directory is in use, or files are damaged). If auto-recovery has set damaged files aside, the result is DQLITEPY_OK
  *   and dqlitepy_last_error names them
- * @since 0.1.0
  */
 int dqlitepy_node_start(dqlitepy_handle handle);
 
@@ -3040,7 +2883,6 @@ int dqlitepy_node_start(dqlitepy_handle handle);
  * @note Blocks for the node's timeout at most.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_MISUSE (it does not run), DQLITEPY_STOPPED,
  *   DQLITEPY_RETRY (no other member can lead now), or as dqlitepy_client_transfer
- * @since 0.1.0
  */
 int dqlitepy_node_handover(dqlitepy_handle handle);
 
@@ -3055,7 +2897,6 @@ int dqlitepy_node_handover(dqlitepy_handle handle);
  * @note Blocks until the node has stopped, 30 s at most (dqlitepy_node_set_stop_timeout).
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_MISUSE (never started), DQLITEPY_STOPPED,
  *   DQLITEPY_TIMEOUT (it continues to stop in the background) or DQLITEPY_INTERNAL
- * @since 0.1.0
  */
 int dqlitepy_node_stop(dqlitepy_handle handle);
 
@@ -3067,7 +2908,6 @@ int dqlitepy_node_stop(dqlitepy_handle handle);
  * @param handle the node; an unknown handle is ignored
  * @note Blocks until the node has stopped, 30 s at most (dqlitepy_node_set_stop_timeout). After that timeout, the node continues
  *   to stop in the background.
- * @since 0.1.0
  */
 void dqlitepy_node_destroy(dqlitepy_handle handle);
 
@@ -3076,7 +2916,7 @@ void dqlitepy_node_destroy(dqlitepy_handle handle);
  * dqlitepy_node_query use.
  *
  * The handle keeps a separate session for each database that it opens. A transaction therefore stays open when you open another
- * database. Since 0.4, the database stays the current one after dqlitepy_node_stop and dqlitepy_node_start on this handle, unless
+ * database. The database stays the current one after dqlitepy_node_stop and dqlitepy_node_start on this handle, unless
  * its session had a transaction, settings or temporary objects.
  *
  * While the node waits for an absent host (dqlitepy_node_start), the call returns at once, and the first statement opens the
@@ -3088,7 +2928,6 @@ void dqlitepy_node_destroy(dqlitepy_handle handle);
  * @note Blocks until the leader has answered, for the node's timeout at most.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_MISUSE (the node does not run), DQLITEPY_NOLEADER,
  *   DQLITEPY_SHUTDOWN, DQLITEPY_STOPPED, DQLITEPY_INTERRUPTED or DQLITEPY_INTERNAL
- * @since 0.1.0
  */
 int dqlitepy_node_open_db(dqlitepy_handle handle,
                           const char *db_name);
@@ -3112,7 +2951,6 @@ int dqlitepy_node_open_db(dqlitepy_handle handle,
  * @return DQLITEPY_OK, DQLITEPY_SQL + SQLite's primary code, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_MISUSE,
  *   DQLITEPY_NOLEADER, DQLITEPY_SHUTDOWN, DQLITEPY_STOPPED, DQLITEPY_TIMEOUT, DQLITEPY_UNKNOWN, DQLITEPY_RETRY,
  *   DQLITEPY_TRANSACTION_LOST, DQLITEPY_SETTINGS_LOST, DQLITEPY_INTERRUPTED or DQLITEPY_INTERNAL
- * @since 0.1.0
  */
 int dqlitepy_node_exec(dqlitepy_handle handle,
                        const char *sql,
@@ -3122,7 +2960,7 @@ int dqlitepy_node_exec(dqlitepy_handle handle,
 /**
  * Executes one SQL statement and returns its rows as a JSON array of objects, with keys in the order of the columns.
  *
- * Of several columns named `id`, the last has the key `id`, and the earlier ones `id:1`, `id:2` and so on (since 0.10.0).
+ * Of several columns named `id`, the last has the key `id`, and the earlier ones `id:1`, `id:2` and so on.
  *
  * Integers are exact. A real is written as the shortest text that parses back to the same number. Infinity is written as 9e999.
  * BOOLEAN columns give true or false; DATE, DATETIME and TIMESTAMP columns give RFC 3339. Texts and blobs are strings, in which
@@ -3134,7 +2972,6 @@ int dqlitepy_node_exec(dqlitepy_handle handle,
  * @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
  * @note Blocks as dqlitepy_node_exec.
  * @return as dqlitepy_node_exec
- * @since 0.1.0
  */
 int dqlitepy_node_query(dqlitepy_handle handle,
                         const char *sql,
@@ -3153,7 +2990,6 @@ int dqlitepy_node_query(dqlitepy_handle handle,
  * @param address NUL-terminated UTF-8 "host:port"; port 0 means the port of the node's address
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
- * @since 0.1.0
  */
 int dqlitepy_node_set_bind_address(dqlitepy_handle handle,
                                    const char *address);
@@ -3170,7 +3006,6 @@ int dqlitepy_node_set_bind_address(dqlitepy_handle handle,
  * @param enabled 0 to disable, any other value to enable
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
- * @since 0.1.0
  */
 int dqlitepy_node_set_auto_recovery(dqlitepy_handle handle,
                                     int enabled);
@@ -3184,7 +3019,6 @@ int dqlitepy_node_set_auto_recovery(dqlitepy_handle handle,
  * @param msecs milliseconds (default: 5000); 0: a write does not wait
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
- * @since 0.1.0
  */
 int dqlitepy_node_set_busy_timeout(dqlitepy_handle handle, unsigned int msecs);
 
@@ -3197,7 +3031,6 @@ int dqlitepy_node_set_busy_timeout(dqlitepy_handle handle, unsigned int msecs);
  * @param enabled 0 to disable, any other value to enable
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
- * @since 0.1.0
  */
 int dqlitepy_node_set_snapshot_compression(dqlitepy_handle handle, int enabled);
 
@@ -3214,7 +3047,6 @@ int dqlitepy_node_set_snapshot_compression(dqlitepy_handle handle, int enabled);
  * @param ms milliseconds, 1 to 3600000. Without this call, elections begin after 3 s and heartbeats come every 0.5 s
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
- * @since 0.1.0
  */
 int dqlitepy_node_set_network_latency_ms(dqlitepy_handle handle,
                                          unsigned int ms);
@@ -3230,7 +3062,6 @@ int dqlitepy_node_set_network_latency_ms(dqlitepy_handle handle,
  * @param handle_out receives the client, which the caller closes with dqlitepy_client_close; 0 on failure
  * @note Does not block.
  * @return DQLITEPY_OK or DQLITEPY_INVALID
- * @since 0.1.0
  */
 int dqlitepy_client_create(const char *addresses_csv,
                            dqlitepy_handle *handle_out);
@@ -3241,7 +3072,6 @@ int dqlitepy_client_create(const char *addresses_csv,
  * @param handle the client
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID (not a client)
- * @since 0.1.0
  */
 int dqlitepy_client_close(dqlitepy_handle handle);
 
@@ -3261,7 +3091,6 @@ int dqlitepy_client_close(dqlitepy_handle handle);
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND (unknown handle), DQLITEPY_MISUSE (the node is refused),
  *   DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT, DQLITEPY_UNKNOWN (dqlitepy_client_cluster tells the outcome), DQLITEPY_RETRY or
  *   DQLITEPY_INTERNAL
- * @since 0.1.0
  */
 int dqlitepy_client_add(dqlitepy_handle handle,
                         dqlitepy_node_id id,
@@ -3276,7 +3105,6 @@ int dqlitepy_client_add(dqlitepy_handle handle,
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND (unknown handle or member), DQLITEPY_INVALID, DQLITEPY_MISUSE (the node is the last
  *   member, or removing this voter would leave no reachable majority), DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT, DQLITEPY_UNKNOWN,
  *   DQLITEPY_RETRY or DQLITEPY_INTERNAL
- * @since 0.1.0
  */
 int dqlitepy_client_remove(dqlitepy_handle handle,
                            dqlitepy_node_id id);
@@ -3288,7 +3116,6 @@ int dqlitepy_client_remove(dqlitepy_handle handle,
  * @param address_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
  * @note Blocks until a leader is found, for the client's timeout at most.
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND, DQLITEPY_INVALID or DQLITEPY_NOLEADER
- * @since 0.1.0
  */
 int dqlitepy_client_leader(dqlitepy_handle handle, char **address_out);
 
@@ -3301,7 +3128,6 @@ int dqlitepy_client_leader(dqlitepy_handle handle, char **address_out);
  * @note Blocks until the leader has answered, for the client's timeout at most.
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND, DQLITEPY_INVALID, DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT, DQLITEPY_RETRY or
  *   DQLITEPY_INTERNAL
- * @since 0.1.0
  */
 int dqlitepy_client_cluster(dqlitepy_handle handle, char **json_out);
 
@@ -3321,7 +3147,6 @@ int dqlitepy_client_cluster(dqlitepy_handle handle, char **json_out);
  * @note Blocks as dqlitepy_node_start.
  * @return as dqlitepy_node_start; DQLITEPY_MISUSE also if the directory holds no data or the cluster has a leader,
  *   or if a node with other TLS settings runs at a member's address
- * @since 0.2.0
  */
 int dqlitepy_node_recover(dqlitepy_handle handle);
 
@@ -3333,7 +3158,6 @@ int dqlitepy_node_recover(dqlitepy_handle handle);
  * @param handle a node that is not running
  * @note Blocks for some seconds for each member that does not answer, and cannot be interrupted.
  * @return as dqlitepy_node_recover
- * @since 0.9.0
  */
 int dqlitepy_node_check_recovery(dqlitepy_handle handle);
 
@@ -3351,7 +3175,6 @@ int dqlitepy_node_check_recovery(dqlitepy_handle handle);
  * @note Blocks as dqlitepy_node_start.
  * @return as dqlitepy_node_start; DQLITEPY_MISUSE also if a node answers at the old address, no other member is known,
  *   or the node is no longer a member
- * @since 0.2.0
  */
 int dqlitepy_node_change_address(dqlitepy_handle handle);
 
@@ -3368,7 +3191,6 @@ int dqlitepy_node_change_address(dqlitepy_handle handle);
  * @param handle the node
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID (not a node)
- * @since 0.2.0
  */
 int dqlitepy_node_interrupt(dqlitepy_handle handle);
 
@@ -3381,7 +3203,6 @@ int dqlitepy_node_interrupt(dqlitepy_handle handle);
  * @param max_age_ms as for dqlitepy_session_set_read_mode
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_NOTFOUND
- * @since 0.2.0
  */
 int dqlitepy_node_set_read_mode(dqlitepy_handle handle, int mode, unsigned int max_age_ms);
 
@@ -3392,7 +3213,6 @@ int dqlitepy_node_set_read_mode(dqlitepy_handle handle, int mode, unsigned int m
  * @param max_bytes as for dqlitepy_session_set_replay
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node runs)
- * @since 0.6.0
  */
 int dqlitepy_node_set_replay(dqlitepy_handle handle,
                              uint64_t max_bytes);
@@ -3413,7 +3233,6 @@ int dqlitepy_node_set_replay(dqlitepy_handle handle,
  * @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
  * @note Blocks as dqlitepy_node_exec.
  * @return as dqlitepy_node_exec
- * @since 0.4.0
  */
 int dqlitepy_node_query_exact(dqlitepy_handle handle,
                               const char *sql,
@@ -3428,11 +3247,10 @@ int dqlitepy_node_query_exact(dqlitepy_handle handle,
  * null until the node knows it. After a start that has failed, the state is stopped, and dqlitepy_node_last_error says why.
  * With dqlitepy_node_set_shared, the further member `runs_here` is true while this handle runs the node.
  *
- * @param handle the node or, since 0.8.0, a session of dqlitepy_open (after dqlitepy_shutdown: DQLITEPY_SHUTDOWN)
+ * @param handle the node or a session of dqlitepy_open (after dqlitepy_shutdown: DQLITEPY_SHUTDOWN)
  * @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_NOTFOUND
- * @since 0.2.0
  */
 int dqlitepy_node_state(dqlitepy_handle handle,
                         char **json_out);
@@ -3443,7 +3261,7 @@ int dqlitepy_node_state(dqlitepy_handle handle,
  * A spare is a member that neither votes nor holds data. It passes the readiness probe once the cluster has its
  * configured number of voters and of stand-bys (non-voting replicas).
  *
- * @param handle the node or, since 0.8.0, a session of dqlitepy_open (after dqlitepy_shutdown: DQLITEPY_SHUTDOWN)
+ * @param handle the node or a session of dqlitepy_open (after dqlitepy_shutdown: DQLITEPY_SHUTDOWN)
  * @param probe DQLITEPY_PROBE_LIVE, DQLITEPY_PROBE_MEMBER or DQLITEPY_PROBE_READY
  * @param leader_out receives the leader's address; "" for DQLITEPY_PROBE_LIVE; NULL on failure. The caller frees the string with
  *   dqlitepy_free
@@ -3451,7 +3269,6 @@ int dqlitepy_node_state(dqlitepy_handle handle,
  * @return DQLITEPY_OK if the node passes; DQLITEPY_NOLEADER (no leader was found, or the node is not a member), DQLITEPY_STALE
  *   (the node is still catching up), DQLITEPY_MISUSE or DQLITEPY_STOPPED (it does not run), DQLITEPY_INTERNAL (it has failed),
  *   DQLITEPY_TIMEOUT, DQLITEPY_RETRY, DQLITEPY_INTERRUPTED, DQLITEPY_SHUTDOWN, DQLITEPY_INVALID or DQLITEPY_NOTFOUND
- * @since 0.2.0
  */
 int dqlitepy_node_probe(dqlitepy_handle handle,
                         int probe,
@@ -3466,7 +3283,6 @@ int dqlitepy_node_probe(dqlitepy_handle handle,
  * @param msecs milliseconds; 0: the value of dqlitepy_set_default_timeout (default: 30000)
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
- * @since 0.2.0
  */
 int dqlitepy_node_set_timeout(dqlitepy_handle handle, unsigned int msecs);
 
@@ -3479,7 +3295,6 @@ int dqlitepy_node_set_timeout(dqlitepy_handle handle, unsigned int msecs);
  * @param msecs milliseconds; 0: the value of dqlitepy_set_default_timeout (default: 30000)
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID (not a node) or DQLITEPY_NOTFOUND
- * @since 0.2.0
  */
 int dqlitepy_node_set_start_timeout(dqlitepy_handle handle, unsigned int msecs);
 
@@ -3492,7 +3307,6 @@ int dqlitepy_node_set_start_timeout(dqlitepy_handle handle, unsigned int msecs);
  * @param msecs milliseconds; 0: the value of dqlitepy_set_default_timeout (default: 30000)
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID (not a node) or DQLITEPY_NOTFOUND
- * @since 0.2.0
  */
 int dqlitepy_node_set_stop_timeout(dqlitepy_handle handle, unsigned int msecs);
 
@@ -3508,7 +3322,6 @@ int dqlitepy_node_set_stop_timeout(dqlitepy_handle handle, unsigned int msecs);
  * @param voters 1 or more (default: 3)
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
- * @since 0.2.0
  */
 int dqlitepy_node_set_voters(dqlitepy_handle handle, unsigned int voters);
 
@@ -3522,7 +3335,6 @@ int dqlitepy_node_set_voters(dqlitepy_handle handle, unsigned int voters);
  * @param standbys the number (default: 3)
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
- * @since 0.2.0
  */
 int dqlitepy_node_set_standbys(dqlitepy_handle handle,
                                unsigned int standbys);
@@ -3537,7 +3349,6 @@ int dqlitepy_node_set_standbys(dqlitepy_handle handle,
  * @param domain any number (default: 0)
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
- * @since 0.2.0
  */
 int dqlitepy_node_set_failure_domain(dqlitepy_handle handle,
                                      unsigned long long domain);
@@ -3552,7 +3363,6 @@ int dqlitepy_node_set_failure_domain(dqlitepy_handle handle,
  * @param weight any number (default: 0)
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
- * @since 0.2.0
  */
 int dqlitepy_node_set_weight(dqlitepy_handle handle,
                              unsigned long long weight);
@@ -3575,7 +3385,6 @@ int dqlitepy_node_set_weight(dqlitepy_handle handle,
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running). With
  *   DQLITEPY_BOOTSTRAP_NEVER, a node fails to start if it has no data and no other nodes are listed
- * @since 0.2.0
  */
 int dqlitepy_node_set_bootstrap(dqlitepy_handle handle,
                                 int mode);
@@ -3592,7 +3401,6 @@ int dqlitepy_node_set_bootstrap(dqlitepy_handle handle,
  * @param cluster_id NUL-terminated, 32 hexadecimal digits, as dqlitepy_node_state and dqlitepy_client_status return them
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
- * @since 0.2.0
  */
 int dqlitepy_node_set_cluster_id(dqlitepy_handle handle,
                                  const char *cluster_id);
@@ -3622,7 +3430,6 @@ int dqlitepy_node_set_cluster_id(dqlitepy_handle handle,
  *   most `trailing` entries
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
- * @since 0.2.0
  */
 int dqlitepy_node_set_snapshot_params(dqlitepy_handle handle,
                                       unsigned int threshold,
@@ -3638,7 +3445,6 @@ int dqlitepy_node_set_snapshot_params(dqlitepy_handle handle,
  * @param bytes a power of 2 from 512 to 262144 (default: what suits the file system)
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
- * @since 0.2.0
  */
 int dqlitepy_node_set_block_size(dqlitepy_handle handle, unsigned int bytes);
 
@@ -3655,7 +3461,6 @@ int dqlitepy_node_set_block_size(dqlitepy_handle handle, unsigned int bytes);
  * @param enabled 0 to disable, any other value to enable
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
- * @since 0.2.0
  */
 int dqlitepy_node_set_caller_threads(dqlitepy_handle handle,
                                      int enabled);
@@ -3678,7 +3483,6 @@ int dqlitepy_node_set_caller_threads(dqlitepy_handle handle,
  * @param bytes at least 16 MiB; 0 (default): the limit of the process's cgroup, if it has one; ULLONG_MAX: no limit
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
- * @since 0.2.0
  */
 int dqlitepy_node_set_memory_limit(dqlitepy_handle handle,
                                    unsigned long long bytes);
@@ -3697,7 +3501,6 @@ int dqlitepy_node_set_memory_limit(dqlitepy_handle handle,
  * @param mode DQLITEPY_STORAGE_DEFAULT, DQLITEPY_STORAGE_MEMORY or DQLITEPY_STORAGE_FILE
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
- * @since 0.3.0
  */
 int dqlitepy_node_set_storage(dqlitepy_handle handle,
                               int mode);
@@ -3725,7 +3528,6 @@ int dqlitepy_node_set_storage(dqlitepy_handle handle,
  * @param enabled 0 to disable, any other value to enable; default: enabled if the environment has DQLITEPY_SHARED=yes
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
- * @since 0.6.0
  */
 int dqlitepy_node_set_shared(dqlitepy_handle handle,
                              int enabled);
@@ -3741,7 +3543,6 @@ int dqlitepy_node_set_shared(dqlitepy_handle handle,
  * @param value NUL-terminated UTF-8, which the library copies
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
- * @since 0.8.0
  */
 int dqlitepy_node_set_option(dqlitepy_handle handle,
                              const char *key,
@@ -3763,7 +3564,6 @@ int dqlitepy_node_set_option(dqlitepy_handle handle,
  * @note Blocks while the file is loaded and tried on an empty database.
  * @return DQLITEPY_OK, DQLITEPY_INVALID (with the loader's or the extension's message), DQLITEPY_NOTFOUND (handle) or
  *   DQLITEPY_MISUSE (the node is running)
- * @since 0.5.0
  */
 int dqlitepy_node_add_extension(dqlitepy_handle handle,
                                 const char *path,
@@ -3778,7 +3578,6 @@ int dqlitepy_node_add_extension(dqlitepy_handle handle,
  * @param entry is called now, and later for each connection on any thread
  * @note Blocks while the extension is tried on an empty database.
  * @return as dqlitepy_node_add_extension
- * @since 0.5.0
  */
 int dqlitepy_node_add_linked_extension(dqlitepy_handle handle,
                                        const char *name,
@@ -3794,7 +3593,6 @@ int dqlitepy_node_add_linked_extension(dqlitepy_handle handle,
  * @param enabled 0 to disable, any other value to enable
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
- * @since 0.5.0
  */
 int dqlitepy_node_set_reader_extensions(dqlitepy_handle handle,
                                         int enabled);
@@ -3809,7 +3607,6 @@ int dqlitepy_node_set_reader_extensions(dqlitepy_handle handle,
  * @param priority DQLITEPY_PRIORITY_NORMAL (default), DQLITEPY_PRIORITY_PREFERRED or DQLITEPY_PRIORITY_URGENT
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is starting, or is shared and running)
- * @since 0.4.0
  */
 int dqlitepy_node_set_leader_priority(dqlitepy_handle handle,
                                       int priority);
@@ -3826,7 +3623,6 @@ int dqlitepy_node_set_leader_priority(dqlitepy_handle handle,
  * @param enabled not 0: as the leader, this node does not hand over for that reason; default: 0
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
- * @since 0.5.0
  */
 int dqlitepy_node_set_sticky_leader(dqlitepy_handle handle,
                                     int enabled);
@@ -3842,7 +3638,6 @@ int dqlitepy_node_set_sticky_leader(dqlitepy_handle handle,
  * @param handle_out receives the client, which the caller closes with dqlitepy_client_close; 0 on failure
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND, DQLITEPY_INVALID or DQLITEPY_MISUSE (a handle from before a fork)
- * @since 0.8.0
  */
 int dqlitepy_session_client(dqlitepy_handle session,
                             dqlitepy_handle *handle_out);
@@ -3854,7 +3649,6 @@ int dqlitepy_session_client(dqlitepy_handle session,
  * @param msecs milliseconds; 0: the value of dqlitepy_set_default_timeout (default: 10000)
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID (not a client)
- * @since 0.2.0
  */
 int dqlitepy_client_set_timeout(dqlitepy_handle handle, unsigned int msecs);
 
@@ -3867,7 +3661,6 @@ int dqlitepy_client_set_timeout(dqlitepy_handle handle, unsigned int msecs);
  * @param handle the client
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID (not a client)
- * @since 0.2.0
  */
 int dqlitepy_client_interrupt(dqlitepy_handle handle);
 
@@ -3885,7 +3678,6 @@ int dqlitepy_client_interrupt(dqlitepy_handle handle);
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND (unknown handle or member), DQLITEPY_INVALID (invalid handle or role), DQLITEPY_MISUSE
  *   (the member is the only voter, or demoting it would leave no reachable majority), DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT,
  *   DQLITEPY_UNKNOWN, DQLITEPY_RETRY (the new voter does not answer) or DQLITEPY_INTERNAL
- * @since 0.2.0
  */
 int dqlitepy_client_assign(dqlitepy_handle handle,
                            dqlitepy_node_id id,
@@ -3901,7 +3693,6 @@ int dqlitepy_client_assign(dqlitepy_handle handle,
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND (unknown handle or member), DQLITEPY_INVALID, DQLITEPY_MISUSE (not a voter),
  *   DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT, DQLITEPY_UNKNOWN, DQLITEPY_RETRY (no other voter answers) or DQLITEPY_INTERNAL (the
  *   node could not take over, and the old leader continues)
- * @since 0.2.0
  */
 int dqlitepy_client_transfer(dqlitepy_handle handle,
                              dqlitepy_node_id id);
@@ -3917,7 +3708,6 @@ int dqlitepy_client_transfer(dqlitepy_handle handle,
  * @param weight_out receives the weight, 0 on failure; may be NULL
  * @note Blocks until the node has answered, for the client's timeout at most.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_TIMEOUT, DQLITEPY_RETRY or DQLITEPY_INTERNAL
- * @since 0.2.0
  */
 int dqlitepy_client_describe(dqlitepy_handle handle,
                              const char *address,
@@ -3934,7 +3724,6 @@ int dqlitepy_client_describe(dqlitepy_handle handle,
  * @note Blocks until the node has answered, for the client's timeout at most.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_TIMEOUT, DQLITEPY_RETRY or DQLITEPY_INTERNAL. After
  *   a failure the weight may have been set.
- * @since 0.2.0
  */
 int dqlitepy_client_set_weight(dqlitepy_handle handle,
                                const char *address,
@@ -3951,60 +3740,60 @@ int dqlitepy_client_set_weight(dqlitepy_handle handle,
  * The object also has `cluster_id`; `tls`, which is "off", "optional" (the node accepts connections without TLS, too) or
  * "required"; and `certificate_expiry` in seconds since 1970. Each is null if the node does not report it.
  *
- * Since 0.4, `leader_priority` is "normal", "preferred" or "urgent" (see `dqlitepy_node_set_leader_priority`), or null likewise.
+ * `leader_priority` is "normal", "preferred" or "urgent" (see `dqlitepy_node_set_leader_priority`), or null likewise.
  *
- * Since 0.5, `extensions` lists the node's native SQLite extensions, such as `[{"name": "vec0", "checksum": "..."}]`. The checksum
+ * `extensions` lists the node's native SQLite extensions, such as `[{"name": "vec0", "checksum": "..."}]`. The checksum
  * is that of the file, and null for a linked extension.
  *
- * Since 0.3, each database also has a `version`, which is a Raft log index. The node has applied no change to the database after
+ * Each database also has a `version`, which is a Raft log index. The node has applied no change to the database after
  * that index.
  *
- * Since 0.3, `recovered_from` lists the ids of the clusters that the node's cluster was recovered from, newest first.
- * Since 0.8.0, `recovered_at` has the last log index that it got from each of them, or null where the node does not know that.
+ * `recovered_from` lists the ids of the clusters that the node's cluster was recovered from, newest first.
+ * `recovered_at` has the last log index that it got from each of them, or null where the node does not know that.
  *
- * Since 0.3, `doubt` shows whether the node refuses to vote because it may have lost acknowledged writes. Normally the field is
+ * `doubt` shows whether the node refuses to vote because it may have lost acknowledged writes. Normally the field is
  * null. Otherwise it is an object such as `{"reason": "...", "waits_for": "answers", "members": ["10.0.0.1:9001"]}`. If
  * `waits_for` is "answers", the node waits for a reply from all of `members`. If it is "entries", the node waits for log entries
  * from any one of them.
  *
- * Since 0.3, each database has a `checksum`, a string of 16 hexadecimal digits, and `storage` describes the node's pages. Both
+ * Each database has a `checksum`, a string of 16 hexadecimal digits, and `storage` describes the node's pages. Both
  * are null if the node runs go-dqlite. `storage` has these members:
  *
  * - `mode`: "memory" or "file".
- * - `packed_log`: true if the node's log is packed. Since 0.8.0.
- * - `lost_entries`: true if the node has found, since its start, that no voter has the entries of its damaged log. Since 0.8.0.
+ * - `packed_log`: true if the node's log is packed.
+ * - `lost_entries`: true if the node has found, since its start, that no voter has the entries of its damaged log.
  * - `changed_index`: the index of the last log entry that changed a database.
  * - `checksum`: the checksum of all databases after that entry. It is the same on all healthy members.
  * - `differs`: true if the node has found a member with another checksum.
  * - `repairing`: true while the node does not serve because its databases are being replaced.
- * - `disk`: "ok", "full", "failing" (a file cannot be written) or "missing" (the file `pages` was deleted). Since 0.4.
+ * - `disk`: "ok", "full", "failing" (a file cannot be written) or "missing" (the file `pages` was deleted).
  * - `folder_backups`: how backups have lately read the databases of `dqlitepy run` from the node: "none", "together" (at one
- *   moment), "separate" or "unknown". Since 0.6.0.
+ *   moment), "separate" or "unknown".
  * - `unrepaired_pages`: the number of pages that are damaged now.
  * - `damaged_pages`, `repaired_pages` and `mismatches`: counts since the node's start.
  *
- * Since 0.5.0, `secret_ids` lists the id of the TLS secret that the node uses, and then that of another one that it accepts.
+ * `secret_ids` lists the id of the TLS secret that the node uses, and then that of another one that it accepts.
  * `client_certificate` is null, or has the `name` and the `expiry` of the first to expire among its clients' certificates.
  *
- * Since 0.4, `leases` is true if the node can serve `dqlitepy run --one-instance`.
- * Since 0.5.0, `ordered_files` is true if the node's release knows format 2 of `dqlitepy run --files`.
+ * `leases` is true if the node can serve `dqlitepy run --one-instance`.
+ * `ordered_files` is true if it can serve `dqlitepy run --files`. Both are true for each compatible release of this library.
  *
- * Since 0.6.0, `unreached_voter` is null, or the id of a voter to which this voter has no working connection.
+ * `unreached_voter` is null, or the id of a voter to which this voter has no working connection.
  * `note` is null, or the text of `dqlitepy_node_set_note`.
  *
- * Since 0.9.0, `awaits_hosts` is true while a node that has run alone waits for the hosts before it in its list.
+ * `awaits_hosts` is true while a node that has run alone waits for the hosts before it in its list.
  *
- * Since 0.10.0, `incompatible` is null, or says why this library does not work with the node's release. The other fields of such
+ * `incompatible` is null, or says why this library does not work with the node's release. The other fields of such
  * a node may be null.
  *
- * Since 0.8.0, `setup` is null for go-dqlite, or has these members:
+ * `setup` is null for go-dqlite, or has these members:
  *
  * - `voters` and `cluster`: the configured number of voters and list of addresses.
  * - `valid_from` and `valid_until`: the life of the first certificate to expire in the node's chain, in seconds since 1970. Both
  *   are null without TLS.
  * - `problem`: null, or why the node's files or another member's certificate would make its next start fail.
  * - `checked_ms_ago`: the age of that result, or null if there is none. A call begins the next check, so repeat it for a newer one.
- * - `volatile`: true if the data directory is on tmpfs or overlayfs. Since 0.9.0, like `settings`.
+ * - `volatile`: true if the data directory is on tmpfs or overlayfs.
  * - `settings`: the `key` and the `value` of each setting that members should share. `must_agree` is true if a difference can
  *   cost data or the service.
  *
@@ -4014,7 +3803,6 @@ int dqlitepy_client_set_weight(dqlitepy_handle handle,
  * @note Blocks until the node has answered, for the client's timeout at most.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND (handle), DQLITEPY_TIMEOUT, DQLITEPY_RETRY,
  *   DQLITEPY_INTERRUPTED or DQLITEPY_INTERNAL
- * @since 0.2.0
  */
 int dqlitepy_client_status(dqlitepy_handle handle,
                            const char *address,
@@ -4031,7 +3819,6 @@ int dqlitepy_client_status(dqlitepy_handle handle,
  * @note Blocks until the node has answered, for the client's timeout at most.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND (handle), DQLITEPY_TIMEOUT, DQLITEPY_RETRY,
  *   DQLITEPY_INTERRUPTED or DQLITEPY_INTERNAL
- * @since 0.9.0
  */
 int dqlitepy_client_check(dqlitepy_handle handle,
                           const char *address,
@@ -4054,7 +3841,6 @@ int dqlitepy_client_check(dqlitepy_handle handle,
  * @note Blocks until the members have answered, for the client's timeout at most. Each follower has 3 s to answer.
  * @return DQLITEPY_OK, DQLITEPY_INVALID (also: not a member's certificate), DQLITEPY_NOTFOUND (handle), DQLITEPY_NOLEADER,
  *   DQLITEPY_TIMEOUT, DQLITEPY_RETRY, DQLITEPY_INTERRUPTED or DQLITEPY_INTERNAL
- * @since 0.3.0
  */
 int dqlitepy_client_sessions(dqlitepy_handle handle,
                              char **json_out);
@@ -4071,7 +3857,6 @@ int dqlitepy_client_sessions(dqlitepy_handle handle,
  * @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
  * @note Blocks until the members have answered, for the client's timeout at most. Each follower has 3 s to answer.
  * @return as dqlitepy_client_sessions
- * @since 0.10.0
  */
 int dqlitepy_client_statements(dqlitepy_handle handle,
                                char **json_out);
@@ -4084,7 +3869,6 @@ int dqlitepy_client_statements(dqlitepy_handle handle,
  * @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
  * @note Blocks until the member has answered, for the client's timeout at most.
  * @return DQLITEPY_MISUSE if the member runs go-dqlite; otherwise as dqlitepy_client_status
- * @since 0.10.0
  */
 int dqlitepy_client_member_metrics(dqlitepy_handle handle,
                                    const char *address,
@@ -4101,7 +3885,6 @@ int dqlitepy_client_member_metrics(dqlitepy_handle handle,
  * @note Blocks until the member has answered, for the client's timeout at most. A running statement may end a moment later.
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND (handle or session), DQLITEPY_UNKNOWN (the answer was lost), DQLITEPY_MISUSE (several
  *   members have a session with this id), or a code of dqlitepy_client_sessions
- * @since 0.3.0
  */
 int dqlitepy_client_end_session(dqlitepy_handle handle,
                                 unsigned long long session_id);
@@ -4116,7 +3899,6 @@ int dqlitepy_client_end_session(dqlitepy_handle handle,
  * @param session_id an id from dqlitepy_client_sessions
  * @note Blocks until the member has answered, for the client's timeout at most. The statement may end a moment later.
  * @return DQLITEPY_MISUSE if the session runs no statement; otherwise as dqlitepy_client_end_session
- * @since 0.3.0
  */
 int dqlitepy_client_cancel_statement(dqlitepy_handle handle,
                                      unsigned long long session_id);
@@ -4134,7 +3916,6 @@ int dqlitepy_client_cancel_statement(dqlitepy_handle handle,
  * @param msecs milliseconds; 0 (default): transactions may stay idle for any time
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
- * @since 0.3.0
  */
 int dqlitepy_node_set_idle_transaction_timeout(dqlitepy_handle handle,
                                                unsigned int msecs);
@@ -4151,7 +3932,6 @@ int dqlitepy_node_set_idle_transaction_timeout(dqlitepy_handle handle,
  * @param msecs milliseconds; 0 (default): no statement is logged
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
- * @since 0.3.0
  */
 int dqlitepy_node_set_slow_statement_threshold(dqlitepy_handle handle,
                                                unsigned int msecs);
@@ -4175,7 +3955,6 @@ int dqlitepy_node_set_slow_statement_threshold(dqlitepy_handle handle,
  * @return DQLITEPY_OK, DQLITEPY_INVALID (path), DQLITEPY_NOTFOUND, DQLITEPY_MISUSE, DQLITEPY_NOLEADER,
  *   DQLITEPY_SHUTDOWN, DQLITEPY_TIMEOUT, DQLITEPY_RETRY, DQLITEPY_INTERRUPTED (by `progress` or
  *   dqlitepy_session_interrupt), DQLITEPY_SQL + SQLite's code, or DQLITEPY_INTERNAL (a full disk, for example)
- * @since 0.2.0
  */
 int dqlitepy_session_dump(dqlitepy_handle session,
                           const char *path,
@@ -4203,8 +3982,7 @@ int dqlitepy_session_dump(dqlitepy_handle session,
  * @param flags 0, or DQLITEPY_RESTORE_... joined with |
  * @param safety_copy NULL, or the NUL-terminated UTF-8 path of a file that does not exist. A database with tables is copied
  *   there first, and nobody can write between the copy and the restore
- * @param progress reports bytes, first of the safety copy and then of the file (rows if the leader is an older version); may be
- *   NULL
+ * @param progress reports bytes, first of the safety copy and then of the file (rows if the leader runs go-dqlite); may be NULL
  * @param data passed to `progress`
  * @note Blocks without an overall timeout; each step has the session's timeout. Writers wait as for any transaction. The leader
  *   needs about four times the size of a commit in free memory.
@@ -4216,7 +3994,6 @@ int dqlitepy_session_dump(dqlitepy_handle session,
  *   DQLITEPY_INVALID if a member that runs an older version would be unable to start with the file's schema;
  *   DQLITEPY_SQL + 18 if the file is too large;
  *   DQLITEPY_UNKNOWN if the file may have been restored, or the database was emptied but the file was not restored
- * @since 0.2.0
  */
 int dqlitepy_session_restore(dqlitepy_handle session,
                              const char *path,
@@ -4245,7 +4022,6 @@ int dqlitepy_session_restore(dqlitepy_handle session,
  *   DQLITEPY_INVALID if the file is damaged, is not a database, or has virtual tables;
  *   DQLITEPY_UNKNOWN if the last transaction may have been applied. If earlier transactions stay committed, this code also
  *   replaces any code that means "nothing was changed"
- * @since 0.2.0
  */
 int dqlitepy_session_load_file(dqlitepy_handle session,
                                const char *path,
@@ -4269,7 +4045,6 @@ int dqlitepy_session_load_file(dqlitepy_handle session,
  * @param data passed to `progress`
  * @note Blocks without an overall timeout; each statement has the session's timeout.
  * @return as dqlitepy_session_load_file
- * @since 0.2.0
  */
 int dqlitepy_session_load_script(dqlitepy_handle session,
                                  const char *sql,
@@ -4292,7 +4067,6 @@ int dqlitepy_session_load_script(dqlitepy_handle session,
  * @param data passed to `progress`
  * @note Blocks without an overall timeout; each statement has the session's timeout.
  * @return as dqlitepy_session_exec
- * @since 0.2.0
  */
 int dqlitepy_session_exec_script(dqlitepy_handle session,
                                  const char *sql,
@@ -4320,7 +4094,6 @@ int dqlitepy_session_exec_script(dqlitepy_handle session,
  * @note Blocks until a running call of the former callback has returned, without a time limit. If that callback needs the calling
  *   thread, as in Node.js, use dqlitepy_remove_log_callback first.
  * @return DQLITEPY_OK or DQLITEPY_INTERNAL (the logging thread could not be started)
- * @since 0.2.0
  */
 int dqlitepy_set_log_callback(dqlitepy_log_callback callback,
                               void *data);
@@ -4336,7 +4109,6 @@ int dqlitepy_set_log_callback(dqlitepy_log_callback callback,
  * @param wait_ms the longest wait in milliseconds; 0: do not wait
  * @note Blocks for `wait_ms` at most. A call from the callback itself returns DQLITEPY_TIMEOUT.
  * @return DQLITEPY_OK (also if no callback was set) or DQLITEPY_TIMEOUT (the callback is still running)
- * @since 0.6.0
  */
 int dqlitepy_remove_log_callback(unsigned int wait_ms);
 
@@ -4352,7 +4124,6 @@ int dqlitepy_remove_log_callback(unsigned int wait_ms);
  * @param text_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
  * @note Blocks until the nodes have answered, two seconds each at most.
  * @return DQLITEPY_OK or DQLITEPY_INVALID
- * @since 0.2.0
  */
 int dqlitepy_metrics(int format,
                      char **text_out);
@@ -4363,12 +4134,11 @@ int dqlitepy_metrics(int format,
  *
  * With a session, every process that shares the node gets the metrics of the process that runs it, which counts only its own calls.
  *
- * @param handle the node or, since 0.8.0, a session of dqlitepy_open (after dqlitepy_shutdown: DQLITEPY_SHUTDOWN)
+ * @param handle the node or a session of dqlitepy_open (after dqlitepy_shutdown: DQLITEPY_SHUTDOWN)
  * @param format DQLITEPY_METRICS_JSON or DQLITEPY_METRICS_PROMETHEUS
  * @param text_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
  * @note Blocks until the node has answered: two seconds at most, or six if its process is suspended.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (a handle from before a fork)
- * @since 0.2.0
  */
 int dqlitepy_node_metrics(dqlitepy_handle handle,
                           int format,
@@ -4382,7 +4152,6 @@ int dqlitepy_node_metrics(dqlitepy_handle handle,
  * @param text_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (a handle from before a fork)
- * @since 0.2.0
  */
 int dqlitepy_client_metrics(dqlitepy_handle handle, int format, char **text_out);
 
@@ -4400,7 +4169,6 @@ int dqlitepy_client_metrics(dqlitepy_handle handle, int format, char **text_out)
  * @param pool the certificate pool, which lists the trusted authorities; NULL: those in `certificate`
  * @note Blocks while the files are read.
  * @return DQLITEPY_OK or DQLITEPY_INVALID
- * @since 0.2.0
  */
 int dqlitepy_set_tls(const char *certificate,
                      const char *key,
@@ -4421,7 +4189,6 @@ int dqlitepy_set_tls(const char *certificate,
  *   may not change the membership or replicate
  * @note Blocks while the files are read.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
- * @since 0.2.0
  */
 int dqlitepy_node_set_tls(dqlitepy_handle handle,
                           const char *certificate,
@@ -4439,7 +4206,6 @@ int dqlitepy_node_set_tls(dqlitepy_handle handle,
  * @param accepted 0 (default) refuses unencrypted connections; any other value allows them
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
- * @since 0.2.0
  */
 int dqlitepy_node_set_tls_plain(dqlitepy_handle handle,
                                 int accepted);
@@ -4454,7 +4220,6 @@ int dqlitepy_node_set_tls_plain(dqlitepy_handle handle,
  * @param handle_out receives the client, which the caller closes with dqlitepy_client_close; 0 on failure
  * @note Blocks while the files are read.
  * @return DQLITEPY_OK or DQLITEPY_INVALID
- * @since 0.2.0
  */
 int dqlitepy_client_create_tls(const char *addresses_csv,
                                const char *certificate,
@@ -4473,7 +4238,6 @@ int dqlitepy_client_create_tls(const char *addresses_csv,
  * @param session_out receives the session, which the caller closes with dqlitepy_session_close; 0 on failure
  * @note Blocks until the leader has answered, 30 s at most (dqlitepy_set_default_timeout).
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT, DQLITEPY_RETRY or DQLITEPY_INTERNAL
- * @since 0.2.0
  */
 int dqlitepy_session_open_tls(const char *addresses_csv,
                               const char *db_name,
@@ -4495,7 +4259,6 @@ int dqlitepy_session_open_tls(const char *addresses_csv,
  * @param exception NUL-terminated UTF-8: one database that clients may still open, or "" for none
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
- * @since 0.3.0
  */
 int dqlitepy_node_hold_clients(dqlitepy_handle handle,
                                const char *exception);
@@ -4506,7 +4269,6 @@ int dqlitepy_node_hold_clients(dqlitepy_handle handle,
  * @param handle the handle that was passed to dqlitepy_node_hold_clients
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_NOTFOUND
- * @since 0.3.0
  */
 int dqlitepy_node_release_clients(dqlitepy_handle handle);
 
@@ -4521,7 +4283,6 @@ int dqlitepy_node_release_clients(dqlitepy_handle handle);
  * @param text NUL-terminated UTF-8 of at most 8000 bytes, or "" for no note (default)
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_NOTFOUND
- * @since 0.6.0
  */
 int dqlitepy_node_set_note(dqlitepy_handle handle, const char *text);
 
@@ -4548,7 +4309,6 @@ int dqlitepy_node_set_note(dqlitepy_handle handle, const char *text);
  *   DQLITEPY_SHUTDOWN, DQLITEPY_TIMEOUT, DQLITEPY_RETRY, DQLITEPY_INTERRUPTED (by `take` or dqlitepy_session_interrupt),
  *   DQLITEPY_INTERNAL, or DQLITEPY_SQL + SQLite's code. The result is DQLITEPY_SQL + 12 if the leader does not support reading
  *   pages, for example because it runs go-dqlite. After an error, the callback has received an incomplete set of pages.
- * @since 0.2.0
  */
 int dqlitepy_session_read_pages(dqlitepy_handle session,
                                 uint64_t lineage,
@@ -4567,7 +4327,6 @@ int dqlitepy_session_read_pages(dqlitepy_handle session,
  * @param index_out receives the index of the last Raft log entry that the state includes
  * @note Blocks until the leader has answered, or the session's timeout ends.
  * @return as dqlitepy_session_read_pages; DQLITEPY_SQL + 12 if the leader runs go-dqlite
- * @since 0.5.0
  */
 int dqlitepy_session_hold_databases(dqlitepy_handle session,
                                     uint64_t *index_out);
@@ -4583,7 +4342,6 @@ int dqlitepy_session_hold_databases(dqlitepy_handle session,
  * @param data passed to `take`
  * @note Blocks as dqlitepy_session_read_pages does.
  * @return as dqlitepy_session_read_pages; DQLITEPY_INVALID if `at` is 0; DQLITEPY_SQL + 4 if the leader has no such hold
- * @since 0.5.0
  */
 int dqlitepy_session_read_pages_at(dqlitepy_handle session,
                                    uint64_t at,
@@ -4604,7 +4362,6 @@ int dqlitepy_session_read_pages_at(dqlitepy_handle session,
  * @param pager_out receives the handle, which the caller closes with dqlitepy_pager_close
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_MISUSE or DQLITEPY_STOPPED
- * @since 0.4.0
  */
 int dqlitepy_pager_open(dqlitepy_handle node, const char *database, const char *fences, dqlitepy_handle *pager_out);
 
@@ -4612,14 +4369,13 @@ int dqlitepy_pager_open(dqlitepy_handle node, const char *database, const char *
  * Raises or lowers a pager's lock. Raising it from 0 pins the present state, and lowering it discards the written pages.
  *
  * @param pager the pager
- * @param level 0 for no lock, 1 to pin a state, or 2 to also take the cluster's write lock. Since 0.6.0, 3 raises
+ * @param level 0 for no lock, 1 to pin a state, or 2 to also take the cluster's write lock. Level 3 raises
  *   the lock from 0 to 1 and reserves the write lock. After about 250 ms without level 2, the reservation yields to other writers
  * @param wait_ms how long to wait in the leader's queue for the write lock, in milliseconds; at most 10,000
  * @note Blocks for up to `wait_ms` and the default timeout of a node's calls.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT, DQLITEPY_SHUTDOWN, or
  *   DQLITEPY_SQL + 5 if another writer has the lock. SQLite's extended code is 517 if one has committed after that state. After
  *   an error the lock is as before.
- * @since 0.4.0
  */
 int dqlitepy_pager_lock(dqlitepy_handle pager,
                         int level,
@@ -4638,7 +4394,6 @@ int dqlitepy_pager_lock(dqlitepy_handle pager,
  * @note Blocks while pages are fetched, each time for up to the default timeout of a node's calls.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_MISUSE, DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT,
  *   DQLITEPY_SHUTDOWN or DQLITEPY_STALE (no node has the pinned state any more)
- * @since 0.4.0
  */
 int dqlitepy_pager_read(dqlitepy_handle pager,
                         uint32_t first_page,
@@ -4655,7 +4410,6 @@ int dqlitepy_pager_read(dqlitepy_handle pager,
  * @note Blocks only for a temporary file, and to ask whether the cluster takes a transaction above 480 MiB.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_MISUSE, DQLITEPY_NOMEM or DQLITEPY_SQL + 13. If a page
  *   cannot be kept, the transaction is discarded, and the lock is 1.
- * @since 0.4.0
  */
 int dqlitepy_pager_write(dqlitepy_handle pager,
                          uint32_t first_page,
@@ -4670,7 +4424,6 @@ int dqlitepy_pager_write(dqlitepy_handle pager,
  * @note Blocks until a majority has the commit, for up to the default timeout of a node's calls and 1 s for each 4 MiB.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_MISUSE, DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT,
  *   DQLITEPY_SHUTDOWN, DQLITEPY_TRANSACTION_LOST, DQLITEPY_UNKNOWN (it may have been committed), or DQLITEPY_SQL + SQLite's code
- * @since 0.4.0
  */
 int dqlitepy_pager_commit(dqlitepy_handle pager,
                           uint32_t database_pages);
@@ -4681,7 +4434,6 @@ int dqlitepy_pager_commit(dqlitepy_handle pager,
  * @param pager the pager
  * @note Blocks while the write lock is released.
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID (not a pager)
- * @since 0.4.0
  */
 int dqlitepy_pager_close(dqlitepy_handle pager);
 
@@ -4707,8 +4459,8 @@ int dqlitepy_pager_close(dqlitepy_handle pager);
  *   vote), "manifest", "aside" (entries that a start has set aside), "doubt" (the member may lack acknowledged writes),
  *   "replaced" (another cluster continues in its place), "certificate" or "other". Later releases may add kinds.
  * - `commands`: POSIX shell commands. The `advice` texts refer to them.
- * - `storage`: "file" if the directory uses DQLITEPY_STORAGE_FILE, and otherwise "memory". Since 0.3.
- * - `packed_log`: true if the log is packed, which releases before 0.8 cannot read. Since 0.8.0.
+ * - `storage`: "file" if the directory uses DQLITEPY_STORAGE_FILE, and otherwise "memory".
+ * - `packed_log`: true if the log is packed, which releases before 0.8 cannot read.
  *
  * To compare the directories of one cluster, look for the highest `last_term`, and break ties by the highest `last_index`. That
  * directory has every acknowledged write.
@@ -4717,7 +4469,6 @@ int dqlitepy_pager_close(dqlitepy_handle pager);
  * @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
  * @note Blocks as long as reading the log and the newest snapshot takes.
  * @return DQLITEPY_OK, DQLITEPY_INVALID (not a data directory) or DQLITEPY_INTERNAL (`path` cannot be read)
- * @since 0.2.0
  */
 int dqlitepy_directory_inspect(const char *path,
                                char **json_out);
@@ -4731,7 +4482,6 @@ int dqlitepy_directory_inspect(const char *path,
  * @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
  * @note Blocks as long as reading all databases takes.
  * @return DQLITEPY_OK, DQLITEPY_INVALID (not a data directory) or DQLITEPY_INTERNAL (`path` cannot be read)
- * @since 0.4.0
  */
 int dqlitepy_directory_verify(const char *path, char **json_out);
 
@@ -4755,7 +4505,6 @@ int dqlitepy_directory_verify(const char *path, char **json_out);
  * @note Blocks as long as copying all databases takes. A directory in memory mode needs as much memory as its node.
  * @return DQLITEPY_OK, DQLITEPY_INVALID (not a data directory, or `target` is not empty), DQLITEPY_MISUSE (the node runs) or
  *   DQLITEPY_INTERNAL (a file cannot be read or written)
- * @since 0.4.0
  */
 int dqlitepy_directory_extract(const char *path,
                                const char *target,
@@ -4773,7 +4522,6 @@ int dqlitepy_directory_extract(const char *path,
  * @note Does not block, unless the disk does not answer.
  * @return DQLITEPY_OK, DQLITEPY_INVALID (no address was found, or the given file cannot be read or parsed) or DQLITEPY_INTERNAL
  *   (the data directory's info.yaml is unreadable or damaged)
- * @since 0.2.0
  */
 int dqlitepy_directory_addresses(const char *path,
                                  char **csv_out);
@@ -4792,7 +4540,6 @@ int dqlitepy_directory_addresses(const char *path,
  * @note Does not block, unless the disk does not answer.
  * @return DQLITEPY_OK, DQLITEPY_INVALID (no address was found, or the given file cannot be read or parsed) or DQLITEPY_INTERNAL
  *   (the data directory's info.yaml or cluster-id is unreadable or damaged)
- * @since 0.9.0
  */
 int dqlitepy_directory_cluster(const char *path,
                                char **csv_out);

@@ -19,7 +19,6 @@ use crate::ffi::{args, dqlitepy_handle, object};
 /// @param done how much is done, in a unit that the operation names
 /// @param total how much there is; 0 while that is unknown
 /// @return 0 to continue, another value to cancel the operation
-/// @since 0.2.0
 pub type dqlitepy_progress_callback = Option<unsafe extern "C" fn(data: *mut c_void, done: u64, total: u64) -> c_int>;
 
 /// Runs `call` on the session, passing it the C callback `progress` as a closure. Records any error in the session.
@@ -57,7 +56,6 @@ unsafe fn watched(
 /// @return DQLITEPY_OK, DQLITEPY_INVALID (path), DQLITEPY_NOTFOUND, DQLITEPY_MISUSE, DQLITEPY_NOLEADER,
 ///   DQLITEPY_SHUTDOWN, DQLITEPY_TIMEOUT, DQLITEPY_RETRY, DQLITEPY_INTERRUPTED (by `progress` or
 ///   dqlitepy_session_interrupt), DQLITEPY_SQL + SQLite's code, or DQLITEPY_INTERNAL (a full disk, for example)
-/// @since 0.2.0
 ///
 /// # Safety
 /// `path` is NULL or a NUL-terminated string, `progress` NULL or safe to call with `data` until this returns.
@@ -102,8 +100,7 @@ pub const DQLITEPY_RESTORE_EMPTY_FIRST: c_uint = 2;
 /// @param flags 0, or DQLITEPY_RESTORE_... joined with |
 /// @param safety_copy NULL, or the NUL-terminated UTF-8 path of a file that does not exist. A database with tables is copied
 ///   there first, and nobody can write between the copy and the restore
-/// @param progress reports bytes, first of the safety copy and then of the file (rows if the leader is an older version); may be
-///   NULL
+/// @param progress reports bytes, first of the safety copy and then of the file (rows if the leader runs go-dqlite); may be NULL
 /// @param data passed to `progress`
 /// @note Blocks without an overall timeout; each step has the session's timeout. Writers wait as for any transaction. The leader
 ///   needs about four times the size of a commit in free memory.
@@ -115,7 +112,6 @@ pub const DQLITEPY_RESTORE_EMPTY_FIRST: c_uint = 2;
 ///   DQLITEPY_INVALID if a member that runs an older version would be unable to start with the file's schema;
 ///   DQLITEPY_SQL + 18 if the file is too large;
 ///   DQLITEPY_UNKNOWN if the file may have been restored, or the database was emptied but the file was not restored
-/// @since 0.2.0
 ///
 /// # Safety
 /// As for dqlitepy_session_dump; `safety_copy` is NULL or a NUL-terminated string.
@@ -172,7 +168,6 @@ pub unsafe extern "C" fn dqlitepy_session_restore(
 ///   DQLITEPY_INVALID if the file is damaged, is not a database, or has virtual tables;
 ///   DQLITEPY_UNKNOWN if the last transaction may have been applied. If earlier transactions stay committed, this code also
 ///   replaces any code that means "nothing was changed"
-/// @since 0.2.0
 ///
 /// # Safety
 /// As for dqlitepy_session_dump.
@@ -211,7 +206,6 @@ pub unsafe extern "C" fn dqlitepy_session_load_file(
 /// @param data passed to `progress`
 /// @note Blocks without an overall timeout; each statement has the session's timeout.
 /// @return as dqlitepy_session_load_file
-/// @since 0.2.0
 ///
 /// # Safety
 /// `sql` is NULL or as described above, `progress` NULL or safe to call with `data` until this returns.
@@ -249,7 +243,6 @@ pub unsafe extern "C" fn dqlitepy_session_load_script(
 /// @param data passed to `progress`
 /// @note Blocks without an overall timeout; each statement has the session's timeout.
 /// @return as dqlitepy_session_exec
-/// @since 0.2.0
 ///
 /// # Safety
 /// `sql` is NULL or as described above, `progress` NULL or safe to call with `data` until this returns.

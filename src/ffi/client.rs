@@ -27,7 +27,6 @@ fn client<T>(handle: dqlitepy_handle, call: impl FnOnce(&Client) -> Result<T>) -
 /// @param handle_out receives the client, which the caller closes with dqlitepy_client_close; 0 on failure
 /// @note Does not block.
 /// @return DQLITEPY_OK or DQLITEPY_INVALID
-/// @since 0.1.0
 ///
 /// # Safety
 /// `addresses_csv` is NULL or a NUL-terminated string, `handle_out` is NULL or writable.
@@ -53,7 +52,6 @@ pub unsafe extern "C" fn dqlitepy_client_create(
 /// @param handle_out receives the client, which the caller closes with dqlitepy_client_close; 0 on failure
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND, DQLITEPY_INVALID or DQLITEPY_MISUSE (a handle from before a fork)
-/// @since 0.8.0
 ///
 /// # Safety
 /// `handle_out` is NULL or writable.
@@ -75,7 +73,6 @@ pub unsafe extern "C" fn dqlitepy_session_client(session: dqlitepy_handle, handl
 /// @param msecs milliseconds; 0: the value of dqlitepy_set_default_timeout (default: 10000)
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID (not a client)
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_client_set_timeout(handle: dqlitepy_handle, msecs: c_uint) -> c_int {
     guard_always_on(handle, || {
@@ -92,7 +89,6 @@ pub extern "C" fn dqlitepy_client_set_timeout(handle: dqlitepy_handle, msecs: c_
 /// @param handle the client
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID (not a client)
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_client_interrupt(handle: dqlitepy_handle) -> c_int {
     guard_always_on(handle, || {
@@ -106,7 +102,6 @@ pub extern "C" fn dqlitepy_client_interrupt(handle: dqlitepy_handle) -> c_int {
 /// @param handle the client
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID (not a client)
-/// @since 0.1.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_client_close(handle: dqlitepy_handle) -> c_int {
     guard_release(handle, || remove_with_error::<Client>(handle).map(drop))
@@ -127,7 +122,6 @@ pub extern "C" fn dqlitepy_client_close(handle: dqlitepy_handle) -> c_int {
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND (unknown handle), DQLITEPY_MISUSE (the node is refused),
 ///   DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT, DQLITEPY_UNKNOWN (dqlitepy_client_cluster tells the outcome), DQLITEPY_RETRY or
 ///   DQLITEPY_INTERNAL
-/// @since 0.1.0
 ///
 /// # Safety
 /// `address` is NULL or a NUL-terminated string.
@@ -152,7 +146,6 @@ pub unsafe extern "C" fn dqlitepy_client_add(
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND (unknown handle or member), DQLITEPY_INVALID, DQLITEPY_MISUSE (the node is the last
 ///   member, or removing this voter would leave no reachable majority), DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT, DQLITEPY_UNKNOWN,
 ///   DQLITEPY_RETRY or DQLITEPY_INTERNAL
-/// @since 0.1.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_client_remove(handle: dqlitepy_handle, id: dqlitepy_node_id) -> c_int {
     guard_on(handle, || client(handle, |client| client.remove(id)))
@@ -164,7 +157,6 @@ pub extern "C" fn dqlitepy_client_remove(handle: dqlitepy_handle, id: dqlitepy_n
 /// @param address_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
 /// @note Blocks until a leader is found, for the client's timeout at most.
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND, DQLITEPY_INVALID or DQLITEPY_NOLEADER
-/// @since 0.1.0
 ///
 /// # Safety
 /// `address_out` is NULL or writable.
@@ -188,7 +180,6 @@ pub unsafe extern "C" fn dqlitepy_client_leader(handle: dqlitepy_handle, address
 /// @note Blocks until the leader has answered, for the client's timeout at most.
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND, DQLITEPY_INVALID, DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT, DQLITEPY_RETRY or
 ///   DQLITEPY_INTERNAL
-/// @since 0.1.0
 ///
 /// # Safety
 /// `json_out` is NULL or writable.
@@ -221,7 +212,6 @@ pub unsafe extern "C" fn dqlitepy_client_cluster(handle: dqlitepy_handle, json_o
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND (unknown handle or member), DQLITEPY_INVALID (invalid handle or role), DQLITEPY_MISUSE
 ///   (the member is the only voter, or demoting it would leave no reachable majority), DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT,
 ///   DQLITEPY_UNKNOWN, DQLITEPY_RETRY (the new voter does not answer) or DQLITEPY_INTERNAL
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_client_assign(handle: dqlitepy_handle, id: dqlitepy_node_id, role: c_int) -> c_int {
     guard_on(handle, || client(handle, |client| client.assign(id, role_of(role)?)))
@@ -243,7 +233,6 @@ fn role_of(number: c_int) -> Result<Role> {
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND (unknown handle or member), DQLITEPY_INVALID, DQLITEPY_MISUSE (not a voter),
 ///   DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT, DQLITEPY_UNKNOWN, DQLITEPY_RETRY (no other voter answers) or DQLITEPY_INTERNAL (the
 ///   node could not take over, and the old leader continues)
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_client_transfer(handle: dqlitepy_handle, id: dqlitepy_node_id) -> c_int {
     guard_on(handle, || client(handle, |client| client.transfer(id)))
@@ -259,7 +248,6 @@ pub extern "C" fn dqlitepy_client_transfer(handle: dqlitepy_handle, id: dqlitepy
 /// @param weight_out receives the weight, 0 on failure; may be NULL
 /// @note Blocks until the node has answered, for the client's timeout at most.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_TIMEOUT, DQLITEPY_RETRY or DQLITEPY_INTERNAL
-/// @since 0.2.0
 ///
 /// # Safety
 /// `address` is NULL or a NUL-terminated string, the outputs are NULL or writable.
@@ -296,7 +284,6 @@ pub unsafe extern "C" fn dqlitepy_client_describe(
 /// @note Blocks until the node has answered, for the client's timeout at most.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_TIMEOUT, DQLITEPY_RETRY or DQLITEPY_INTERNAL. After
 ///   a failure the weight may have been set.
-/// @since 0.2.0
 ///
 /// # Safety
 /// `address` is NULL or a NUL-terminated string.

@@ -148,7 +148,6 @@ const EXTENDED: &[(c_int, &CStr)] = &[
 /// @param code a code that a function has returned
 /// @note Does not block.
 /// @return a static string that must not be freed, or NULL if there is no such code
-/// @since 0.5.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_code_name(code: c_int) -> *const c_char {
     guard_value(null(), || {
@@ -169,7 +168,6 @@ pub extern "C" fn dqlitepy_code_name(code: c_int) -> *const c_char {
 /// @param sqlite_code a code such as dqlitepy_session_sqlite_code returns
 /// @note Does not block.
 /// @return a static string that must not be freed, or NULL if the code is no error of SQLite
-/// @since 0.6.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_sqlite_code_name(sqlite_code: c_int) -> *const c_char {
     guard_value(null(), || {

@@ -11,7 +11,7 @@ use crate::ffi::{args, dqlitepy_handle, object, rows, statement};
 const UNDESCRIBED: &str = "these rows have no column descriptions: the session must ask for them before the query \
                            (set_column_info), and the leader must run libdqlitepy";
 
-/// Describes a column of a result. The strings are NUL-terminated and must not be freed. Since 0.5.0.
+/// Describes a column of a result. The strings are NUL-terminated and must not be freed.
 #[repr(C)]
 pub struct dqlitepy_column {
     /// The caller sets this to sizeof(dqlitepy_column), because later versions may add members.
@@ -65,7 +65,6 @@ fn fill(out: &mut dqlitepy_column, column: &Column) {
 /// @param enabled 0 to disable, any other value to enable
 /// @note Blocks only while another thread uses the session.
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND, DQLITEPY_INVALID, DQLITEPY_TIMEOUT or DQLITEPY_MISUSE (rows are still arriving)
-/// @since 0.5.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_session_set_column_info(session: dqlitepy_handle, enabled: c_int) -> c_int {
     guard_on(session, || {
@@ -81,7 +80,6 @@ pub extern "C" fn dqlitepy_session_set_column_info(session: dqlitepy_handle, ena
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND, DQLITEPY_INVALID or DQLITEPY_MISUSE (dqlitepy_session_set_column_info was not called,
 ///   or the leader runs go-dqlite)
-/// @since 0.5.0
 ///
 /// # Safety
 /// `column_out` is NULL, or writable for its `size`.
@@ -116,7 +114,6 @@ pub unsafe extern "C" fn dqlitepy_rows_column_info(
 /// @param complete_out receives 1 if all rows have arrived, so that no later call on them blocks, and otherwise 0
 /// @note Does not block.
 /// @return as dqlitepy_rows_column_info, but without `types` no descriptions are needed
-/// @since 0.10.0
 ///
 /// # Safety
 /// `names` and `types` are NULL or writable arrays of `room` pointers. The other pointers are NULL or writable.
@@ -172,7 +169,6 @@ pub unsafe extern "C" fn dqlitepy_rows_head(
 /// @param read_only_out receives 1 if the statement only reads, and 0 if it may write or controls a transaction; may be NULL
 /// @note Blocks for one round trip to the leader, and for the session's timeout at most.
 /// @return as dqlitepy_session_prepare; DQLITEPY_MISUSE also if the leader runs go-dqlite
-/// @since 0.5.0
 ///
 /// # Safety
 /// Both pointers are NULL or writable.
@@ -202,7 +198,6 @@ pub unsafe extern "C" fn dqlitepy_statement_describe(
 /// @param column_out has its `size` set, and receives strings that are valid until the statement is described again or finalized
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND, DQLITEPY_INVALID or DQLITEPY_MISUSE (the statement was not described)
-/// @since 0.5.0
 ///
 /// # Safety
 /// `column_out` is NULL, or writable for its `size`.

@@ -27,8 +27,8 @@ use crate::render::Tree;
 ///   vote), "manifest", "aside" (entries that a start has set aside), "doubt" (the member may lack acknowledged writes),
 ///   "replaced" (another cluster continues in its place), "certificate" or "other". Later releases may add kinds.
 /// - `commands`: POSIX shell commands. The `advice` texts refer to them.
-/// - `storage`: "file" if the directory uses DQLITEPY_STORAGE_FILE, and otherwise "memory". Since 0.3.
-/// - `packed_log`: true if the log is packed, which releases before 0.8 cannot read. Since 0.8.0.
+/// - `storage`: "file" if the directory uses DQLITEPY_STORAGE_FILE, and otherwise "memory".
+/// - `packed_log`: true if the log is packed, which releases before 0.8 cannot read.
 ///
 /// To compare the directories of one cluster, look for the highest `last_term`, and break ties by the highest `last_index`. That
 /// directory has every acknowledged write.
@@ -37,7 +37,6 @@ use crate::render::Tree;
 /// @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
 /// @note Blocks as long as reading the log and the newest snapshot takes.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID (not a data directory) or DQLITEPY_INTERNAL (`path` cannot be read)
-/// @since 0.2.0
 ///
 /// # Safety
 /// `path` is NULL or a NUL-terminated string, `json_out` is NULL or writable.
@@ -60,7 +59,6 @@ pub unsafe extern "C" fn dqlitepy_directory_inspect(path: *const c_char, json_ou
 /// @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
 /// @note Blocks as long as reading all databases takes.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID (not a data directory) or DQLITEPY_INTERNAL (`path` cannot be read)
-/// @since 0.4.0
 ///
 /// # Safety
 /// `path` is NULL or a NUL-terminated string, `json_out` is NULL or writable.
@@ -94,7 +92,6 @@ pub unsafe extern "C" fn dqlitepy_directory_verify(path: *const c_char, json_out
 /// @note Blocks as long as copying all databases takes. A directory in memory mode needs as much memory as its node.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID (not a data directory, or `target` is not empty), DQLITEPY_MISUSE (the node runs) or
 ///   DQLITEPY_INTERNAL (a file cannot be read or written)
-/// @since 0.4.0
 ///
 /// # Safety
 /// `path` and `target` are NULL or NUL-terminated strings, `json_out` is NULL or writable.
@@ -125,7 +122,6 @@ pub unsafe extern "C" fn dqlitepy_directory_extract(
 /// @note Does not block, unless the disk does not answer.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID (no address was found, or the given file cannot be read or parsed) or DQLITEPY_INTERNAL
 ///   (the data directory's info.yaml is unreadable or damaged)
-/// @since 0.2.0
 ///
 /// # Safety
 /// `path` is NULL or a NUL-terminated string, `csv_out` is NULL or writable.
@@ -153,7 +149,6 @@ pub unsafe extern "C" fn dqlitepy_directory_addresses(path: *const c_char, csv_o
 /// @note Does not block, unless the disk does not answer.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID (no address was found, or the given file cannot be read or parsed) or DQLITEPY_INTERNAL
 ///   (the data directory's info.yaml or cluster-id is unreadable or damaged)
-/// @since 0.9.0
 ///
 /// # Safety
 /// `path` is NULL or a NUL-terminated string, `csv_out` is NULL or writable.

@@ -9,13 +9,13 @@ use crate::ffi::{alloc, args, dqlitepy_handle};
 use crate::node::Probe;
 use crate::render::Tree;
 
-/// Liveness probe: passes if the node is starting, or if its embedded dqlite responds. It needs no quorum. Since 0.2.0.
+/// Liveness probe: passes if the node is starting, or if its embedded dqlite responds. It needs no quorum.
 pub const DQLITEPY_PROBE_LIVE: c_int = 0;
-/// Membership probe: passes if the node reaches a leader that lists it as a member. Since 0.2.0.
+/// Membership probe: passes if the node reaches a leader that lists it as a member.
 pub const DQLITEPY_PROBE_MEMBER: c_int = 1;
 /// Readiness probe: passes if the node passes DQLITEPY_PROBE_MEMBER and has caught up. The node must have been assigned its role,
 /// and must have applied every log entry that the leader has committed. The probe fails while the node's databases are being
-/// replaced with another member's copy. Since 0.2.0.
+/// replaced with another member's copy.
 pub const DQLITEPY_PROBE_READY: c_int = 2;
 
 /// Returns a node's lifecycle state and cluster id as JSON.
@@ -26,11 +26,10 @@ pub const DQLITEPY_PROBE_READY: c_int = 2;
 /// null until the node knows it. After a start that has failed, the state is stopped, and dqlitepy_node_last_error says why.
 /// With dqlitepy_node_set_shared, the further member `runs_here` is true while this handle runs the node.
 ///
-/// @param handle the node or, since 0.8.0, a session of dqlitepy_open (after dqlitepy_shutdown: DQLITEPY_SHUTDOWN)
+/// @param handle the node or a session of dqlitepy_open (after dqlitepy_shutdown: DQLITEPY_SHUTDOWN)
 /// @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_NOTFOUND
-/// @since 0.2.0
 ///
 /// # Safety
 /// `json_out` is NULL or writable.
@@ -60,7 +59,7 @@ pub unsafe extern "C" fn dqlitepy_node_state(handle: dqlitepy_handle, json_out: 
 /// A spare is a member that neither votes nor holds data. It passes the readiness probe once the cluster has its
 /// configured number of voters and of stand-bys (non-voting replicas).
 ///
-/// @param handle the node or, since 0.8.0, a session of dqlitepy_open (after dqlitepy_shutdown: DQLITEPY_SHUTDOWN)
+/// @param handle the node or a session of dqlitepy_open (after dqlitepy_shutdown: DQLITEPY_SHUTDOWN)
 /// @param probe DQLITEPY_PROBE_LIVE, DQLITEPY_PROBE_MEMBER or DQLITEPY_PROBE_READY
 /// @param leader_out receives the leader's address; "" for DQLITEPY_PROBE_LIVE; NULL on failure. The caller frees the string with
 ///   dqlitepy_free
@@ -68,7 +67,6 @@ pub unsafe extern "C" fn dqlitepy_node_state(handle: dqlitepy_handle, json_out: 
 /// @return DQLITEPY_OK if the node passes; DQLITEPY_NOLEADER (no leader was found, or the node is not a member), DQLITEPY_STALE
 ///   (the node is still catching up), DQLITEPY_MISUSE or DQLITEPY_STOPPED (it does not run), DQLITEPY_INTERNAL (it has failed),
 ///   DQLITEPY_TIMEOUT, DQLITEPY_RETRY, DQLITEPY_INTERRUPTED, DQLITEPY_SHUTDOWN, DQLITEPY_INVALID or DQLITEPY_NOTFOUND
-/// @since 0.2.0
 ///
 /// # Safety
 /// `leader_out` is NULL or writable.

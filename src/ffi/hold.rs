@@ -16,7 +16,6 @@ use crate::node::Node;
 /// @param exception NUL-terminated UTF-8: one database that clients may still open, or "" for none
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
-/// @since 0.3.0
 ///
 /// # Safety
 /// `exception` is NULL or a NUL-terminated string.
@@ -38,7 +37,6 @@ pub unsafe extern "C" fn dqlitepy_node_hold_clients(handle: dqlitepy_handle, exc
 /// @param handle the handle that was passed to dqlitepy_node_hold_clients
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_NOTFOUND
-/// @since 0.3.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_release_clients(handle: dqlitepy_handle) -> c_int {
     guard_on(handle, || {

@@ -20,7 +20,6 @@ use crate::node::Node;
 /// @param handle a node, client, session, statement, rows, queue, pager or lease
 /// @note Does not block.
 /// @return a copy, which the caller frees with dqlitepy_free; NULL if no call has failed yet or the handle is not valid
-/// @since 0.6.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_handle_last_error(handle: dqlitepy_handle) -> *mut c_char {
     guard_value(null_mut(), || {
@@ -33,7 +32,6 @@ pub extern "C" fn dqlitepy_handle_last_error(handle: dqlitepy_handle) -> *mut c_
 /// @param handle as for dqlitepy_handle_last_error
 /// @note Does not block.
 /// @return the code; DQLITEPY_OK if no call has failed yet; DQLITEPY_NOTFOUND if the handle is not valid
-/// @since 0.6.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_handle_error_code(handle: dqlitepy_handle) -> c_int {
     guard_code(|| Ok(last_of_any(handle)?.map_or(ret::DQLITEPY_OK, |last| last.code)))
@@ -44,7 +42,6 @@ pub extern "C" fn dqlitepy_handle_error_code(handle: dqlitepy_handle) -> c_int {
 /// @param handle as for dqlitepy_handle_last_error
 /// @note Does not block.
 /// @return the code; 0 if the error did not come from SQLite, no call has failed yet, or the handle is not valid
-/// @since 0.6.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_handle_sqlite_code(handle: dqlitepy_handle) -> c_int {
     guard_value(0, || Ok(last_of_any(handle)?.map_or(0, |last| last.sqlite_code)))
@@ -60,7 +57,6 @@ pub extern "C" fn dqlitepy_handle_sqlite_code(handle: dqlitepy_handle) -> c_int 
 /// @param handle the node
 /// @note Does not block.
 /// @return a copy, which the caller frees with dqlitepy_free; NULL if no call has failed yet or the handle is not a node
-/// @since 0.4.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_last_error(handle: dqlitepy_handle) -> *mut c_char {
     guard_value(null_mut(), || {
@@ -75,7 +71,6 @@ pub extern "C" fn dqlitepy_node_last_error(handle: dqlitepy_handle) -> *mut c_ch
 /// @param handle the node
 /// @note Does not block.
 /// @return the code; DQLITEPY_OK if no call has failed yet; DQLITEPY_NOTFOUND or DQLITEPY_INVALID if the handle is not a node
-/// @since 0.4.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_error_code(handle: dqlitepy_handle) -> c_int {
     guard_code(|| Ok(last_of::<Node>(handle)?.map_or(ret::DQLITEPY_OK, |last| last.code)))
@@ -88,7 +83,6 @@ pub extern "C" fn dqlitepy_node_error_code(handle: dqlitepy_handle) -> c_int {
 /// @param handle the node
 /// @note Does not block.
 /// @return the code; 0 if the error did not come from SQLite, no call has failed yet, or the handle is not a node
-/// @since 0.4.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_sqlite_code(handle: dqlitepy_handle) -> c_int {
     guard_value(0, || Ok(last_of::<Node>(handle)?.map_or(0, |last| last.sqlite_code)))
@@ -101,7 +95,6 @@ pub extern "C" fn dqlitepy_node_sqlite_code(handle: dqlitepy_handle) -> c_int {
 /// @param handle the client
 /// @note Does not block.
 /// @return a copy, which the caller frees with dqlitepy_free; NULL if no call has failed yet or the handle is not a client
-/// @since 0.4.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_client_last_error(handle: dqlitepy_handle) -> *mut c_char {
     guard_value(null_mut(), || {
@@ -116,7 +109,6 @@ pub extern "C" fn dqlitepy_client_last_error(handle: dqlitepy_handle) -> *mut c_
 /// @param handle the client
 /// @note Does not block.
 /// @return the code; DQLITEPY_OK if no call has failed yet; DQLITEPY_NOTFOUND or DQLITEPY_INVALID if the handle is not a client
-/// @since 0.4.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_client_error_code(handle: dqlitepy_handle) -> c_int {
     guard_code(|| Ok(last_of::<Client>(handle)?.map_or(ret::DQLITEPY_OK, |last| last.code)))

@@ -8,11 +8,11 @@ use crate::ffi::options::configure;
 use crate::ffi::{dqlitepy_handle, object};
 use crate::node::{LeaderPriority, Node};
 
-/// Leader priority: the node leads only if it wins an election or is given the leadership. Since 0.4.
+/// Leader priority: the node leads only if it wins an election or is given the leadership.
 pub const DQLITEPY_PRIORITY_NORMAL: c_int = 0;
-/// Leader priority: the node takes the leadership after it has followed the same leader for a minute. Since 0.4.
+/// Leader priority: the node takes the leadership after it has followed the same leader for a minute.
 pub const DQLITEPY_PRIORITY_PREFERRED: c_int = 1;
-/// Leader priority: the node takes the leadership within seconds, also from a preferred leader. Since 0.4.
+/// Leader priority: the node takes the leadership within seconds, also from a preferred leader.
 pub const DQLITEPY_PRIORITY_URGENT: c_int = 2;
 
 /// Makes the node take the leadership from any leader with a lower priority. Commits are quickest on the leader's host.
@@ -24,7 +24,6 @@ pub const DQLITEPY_PRIORITY_URGENT: c_int = 2;
 /// @param priority DQLITEPY_PRIORITY_NORMAL (default), DQLITEPY_PRIORITY_PREFERRED or DQLITEPY_PRIORITY_URGENT
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is starting, or is shared and running)
-/// @since 0.4.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_leader_priority(handle: dqlitepy_handle, priority: c_int) -> c_int {
     guard_on(handle, || {
@@ -52,7 +51,6 @@ pub extern "C" fn dqlitepy_node_set_leader_priority(handle: dqlitepy_handle, pri
 /// @param enabled not 0: as the leader, this node does not hand over for that reason; default: 0
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
-/// @since 0.5.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_sticky_leader(handle: dqlitepy_handle, enabled: c_int) -> c_int {
     configure(handle, |config| {

@@ -21,7 +21,6 @@ use crate::handle;
 /// @param lease_out receives the lease, which the caller closes with dqlitepy_lease_close; 0 on failure
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_MISUSE or DQLITEPY_INTERNAL
-/// @since 0.5.0
 ///
 /// # Safety
 /// `name` and `holder` are NULL or NUL-terminated strings, `lease_out` is NULL or writable.
@@ -56,7 +55,6 @@ pub unsafe extern "C" fn dqlitepy_lease_open(
 ///   the stop of the session's node.
 /// @return DQLITEPY_OK (also if another holder remains), DQLITEPY_FULL (the cluster has 4096 leases), DQLITEPY_MISUSE (the leader runs
 ///   go-dqlite), or as dqlitepy_session_exec. After any failure the handle is not the holder, and the call may be repeated
-/// @since 0.5.0
 ///
 /// # Safety
 /// `number_out` is NULL or writable.
@@ -78,7 +76,6 @@ pub unsafe extern "C" fn dqlitepy_lease_acquire(lease: dqlitepy_handle, wait_ms:
 /// @param ms_out receives milliseconds; 0 if the lease is not held. It then stays 0 until the lease is acquired again
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_NOTFOUND
-/// @since 0.5.0
 ///
 /// # Safety
 /// `ms_out` is NULL or writable.
@@ -105,7 +102,6 @@ pub unsafe extern "C" fn dqlitepy_lease_remaining(lease: dqlitepy_handle, ms_out
 /// @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
 /// @note Blocks until the leader has answered, for the timeout at most.
 /// @return as dqlitepy_lease_acquire
-/// @since 0.5.0
 ///
 /// # Safety
 /// `json_out` is NULL or writable.
@@ -127,7 +123,6 @@ pub unsafe extern "C" fn dqlitepy_lease_status(lease: dqlitepy_handle, json_out:
 /// @note Blocks until the release is committed: for the lease's remaining time or 2 s, whichever is longer, and for the timeout
 ///   at most.
 /// @return as dqlitepy_session_exec. After a failure the lease is no longer renewed, and expires
-/// @since 0.5.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_lease_release(lease: dqlitepy_handle) -> c_int {
     guard_release(lease, || object::<Lease>(lease)?.release())
@@ -138,7 +133,6 @@ pub extern "C" fn dqlitepy_lease_release(lease: dqlitepy_handle) -> c_int {
 /// @param lease the lease
 /// @note Does not block. A waiting dqlitepy_lease_acquire returns DQLITEPY_SHUTDOWN after its present attempt.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_NOTFOUND
-/// @since 0.5.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_lease_close(lease: dqlitepy_handle) -> c_int {
     guard_release(lease, || remove_with_error::<Lease>(lease).map(|lease| lease.close()))
@@ -156,7 +150,6 @@ pub extern "C" fn dqlitepy_lease_close(lease: dqlitepy_handle) -> c_int {
 /// @note Blocks only while another thread uses the session. The next statement takes one more round trip.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_TIMEOUT or DQLITEPY_MISUSE (the lease was not acquired, or the
 ///   session has a transaction, unread rows or another lease)
-/// @since 0.5.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_session_set_lease(session: dqlitepy_handle, lease: dqlitepy_handle) -> c_int {
     guard_on([session, lease], || {

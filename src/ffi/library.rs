@@ -20,18 +20,15 @@ const VERSION: &CStr = match CStr::from_bytes_with_nul(concat!(env!("CARGO_PKG_V
 /// with code 0 if it has moved damaged files aside.
 ///
 /// Closing, finalizing, releasing, stopping or destroying the handle 0 keeps an earlier error and its codes, although that call
-/// fails. So the error can still be read after the clean-up. Since 0.7.0.
+/// fails. So the error can still be read after the clean-up.
 ///
 /// @return a copy, which the caller frees with dqlitepy_free; NULL if no call of this thread has failed yet
-/// @since 0.1.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_last_error() -> *mut c_char {
     last_error()
 }
 
 /// Returns the code of the last failed call of this thread; 0 if none has failed yet.
-///
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_last_error_code() -> c_int {
     last_codes().0
@@ -39,8 +36,6 @@ pub extern "C" fn dqlitepy_last_error_code() -> c_int {
 
 /// Returns SQLite's extended result code of this thread's last failed call, such as 2067 for a UNIQUE constraint. Returns 0 if
 /// the error did not come from SQLite.
-///
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_last_sqlite_code() -> c_int {
     last_codes().1
@@ -49,21 +44,20 @@ pub extern "C" fn dqlitepy_last_sqlite_code() -> c_int {
 /// Returns the versions of the embedded dqlite and SQLite, such as "dqlite 1.18.7, SQLite 3.55.0".
 ///
 /// @return a static string, which must not be freed
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_engine_version() -> *const c_char {
     guard_value(std::ptr::null(), || Ok(engine::version().as_ptr()))
 }
 
-/// Selects the timeout of calls on nodes and sessions (default: 30000 ms) in dqlitepy_set_default_timeout. Since 0.2.0.
+/// Selects the timeout of calls on nodes and sessions (default: 30000 ms) in dqlitepy_set_default_timeout.
 pub const DQLITEPY_FOR_CALLS: c_int = 1;
-/// Selects the timeout of calls on clients (default: 10000 ms) in dqlitepy_set_default_timeout. Since 0.2.0.
+/// Selects the timeout of calls on clients (default: 10000 ms) in dqlitepy_set_default_timeout.
 pub const DQLITEPY_FOR_CLIENTS: c_int = 2;
 /// Selects the timeout for starting a node (default: 30000 ms) in dqlitepy_set_default_timeout. It applies to dqlitepy_node_start
-/// and the other functions that start a node. Since 0.2.0.
+/// and the other functions that start a node.
 pub const DQLITEPY_FOR_START: c_int = 3;
 /// Selects the timeout for stopping a node (default: 30000 ms) in dqlitepy_set_default_timeout. It applies to dqlitepy_node_stop,
-/// and to dqlitepy_node_destroy of a running node. Since 0.2.0.
+/// and to dqlitepy_node_destroy of a running node.
 pub const DQLITEPY_FOR_STOP: c_int = 4;
 
 /// Sets a process-wide default timeout for later calls. A handle's own timeout, such as one set with dqlitepy_node_set_timeout,
@@ -73,7 +67,6 @@ pub const DQLITEPY_FOR_STOP: c_int = 4;
 /// @param msecs milliseconds; 0 restores the default
 /// @note Does not block.
 /// @return DQLITEPY_OK or DQLITEPY_INVALID (`what` is none of these constants)
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_set_default_timeout(what: c_int, msecs: c_uint) -> c_int {
     guard(|| {
@@ -97,7 +90,6 @@ pub extern "C" fn dqlitepy_set_default_timeout(what: c_int, msecs: c_uint) -> c_
 ///
 /// @param ptr the string, which must not be used again; NULL is allowed. The static result of dqlitepy_version_string is
 ///   left alone
-/// @since 0.1.0
 ///
 /// # Safety
 /// `ptr` is NULL or a string that this library returned and that was not freed yet.
@@ -115,7 +107,6 @@ pub unsafe extern "C" fn dqlitepy_free(ptr: *mut c_void) {
 /// @param address NUL-terminated UTF-8 string
 /// @note Does not block.
 /// @return the id; 0, with the last error set, if `address` is NULL or not UTF-8
-/// @since 0.1.0
 ///
 /// # Safety
 /// `address` is NULL or a NUL-terminated string.
@@ -128,8 +119,6 @@ pub unsafe extern "C" fn dqlitepy_generate_node_id(address: *const c_char) -> dq
 }
 
 /// Returns the version of this library as major * 10000 + minor * 100 + patch.
-///
-/// @since 0.1.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_version_number() -> c_int {
     const NUMBER: c_int = part(env!("CARGO_PKG_VERSION_MAJOR")) * 10_000
@@ -141,7 +130,6 @@ pub extern "C" fn dqlitepy_version_number() -> c_int {
 /// Returns the version of this library, such as "0.3.0".
 ///
 /// @return a static string, which must not be freed
-/// @since 0.1.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_version_string() -> *mut c_char {
     VERSION.as_ptr().cast_mut()
@@ -156,7 +144,6 @@ pub extern "C" fn dqlitepy_version_string() -> *mut c_char {
 /// @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_NOMEM
-/// @since 0.4.0
 ///
 /// # Safety
 /// `json` is NULL or a NUL-terminated string, `json_out` is NULL or writable.

@@ -7,13 +7,13 @@ use crate::ffi::guard::{check_memory, guard_always};
 use crate::log::{self, Level};
 use crate::sys;
 
-/// Log level: details for finding a fault. Since 0.2.0.
+/// Log level: details for finding a fault.
 pub const DQLITEPY_LOG_DEBUG: c_int = 1;
-/// Log level: normal operation, such as a node that started, stopped or joined. Since 0.2.0.
+/// Log level: normal operation, such as a node that started, stopped or joined.
 pub const DQLITEPY_LOG_INFO: c_int = 2;
-/// Log level: a problem that an operator should look at. Since 0.2.0.
+/// Log level: a problem that an operator should look at.
 pub const DQLITEPY_LOG_WARN: c_int = 3;
-/// Log level: something no longer works. Since 0.2.0.
+/// Log level: something no longer works.
 pub const DQLITEPY_LOG_ERROR: c_int = 4;
 
 /// Receives a log message of the library. It must not throw.
@@ -21,7 +21,6 @@ pub const DQLITEPY_LOG_ERROR: c_int = 4;
 /// @param data the pointer that was given to dqlitepy_set_log_callback
 /// @param level DQLITEPY_LOG_DEBUG, DQLITEPY_LOG_INFO, DQLITEPY_LOG_WARN or DQLITEPY_LOG_ERROR
 /// @param message NUL-terminated UTF-8, valid until the callback returns
-/// @since 0.2.0
 pub type dqlitepy_log_callback = Option<unsafe extern "C" fn(data: *mut c_void, level: c_int, message: *const c_char)>;
 
 /// The application's opaque user-data pointer for the log callback.
@@ -49,7 +48,6 @@ unsafe impl Sync for Data {}
 /// @note Blocks until a running call of the former callback has returned, without a time limit. If that callback needs the calling
 ///   thread, as in Node.js, use dqlitepy_remove_log_callback first.
 /// @return DQLITEPY_OK or DQLITEPY_INTERNAL (the logging thread could not be started)
-/// @since 0.2.0
 ///
 /// # Safety
 /// `callback` is NULL or a function of that type, safe to call with `data` from another thread until it is removed.
@@ -83,7 +81,6 @@ pub unsafe extern "C" fn dqlitepy_set_log_callback(callback: dqlitepy_log_callba
 /// @param wait_ms the longest wait in milliseconds; 0: do not wait
 /// @note Blocks for `wait_ms` at most. A call from the callback itself returns DQLITEPY_TIMEOUT.
 /// @return DQLITEPY_OK (also if no callback was set) or DQLITEPY_TIMEOUT (the callback is still running)
-/// @since 0.6.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_remove_log_callback(wait_ms: c_uint) -> c_int {
     guard_always(|| log::remove_within(Duration::from_millis(wait_ms.into())))

@@ -46,7 +46,6 @@ fn count<T: Object>(families: &mut Families) {
 /// @param text_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
 /// @note Blocks until the nodes have answered, two seconds each at most.
 /// @return DQLITEPY_OK or DQLITEPY_INVALID
-/// @since 0.2.0
 ///
 /// # Safety
 /// `text_out` is NULL or writable.
@@ -79,12 +78,11 @@ pub unsafe extern "C" fn dqlitepy_metrics(format: c_int, text_out: *mut *mut c_c
 ///
 /// With a session, every process that shares the node gets the metrics of the process that runs it, which counts only its own calls.
 ///
-/// @param handle the node or, since 0.8.0, a session of dqlitepy_open (after dqlitepy_shutdown: DQLITEPY_SHUTDOWN)
+/// @param handle the node or a session of dqlitepy_open (after dqlitepy_shutdown: DQLITEPY_SHUTDOWN)
 /// @param format DQLITEPY_METRICS_JSON or DQLITEPY_METRICS_PROMETHEUS
 /// @param text_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
 /// @note Blocks until the node has answered: two seconds at most, or six if its process is suspended.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (a handle from before a fork)
-/// @since 0.2.0
 ///
 /// # Safety
 /// `text_out` is NULL or writable.
@@ -115,7 +113,6 @@ pub unsafe extern "C" fn dqlitepy_node_metrics(
 /// @param text_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (a handle from before a fork)
-/// @since 0.2.0
 ///
 /// # Safety
 /// `text_out` is NULL or writable.

@@ -98,7 +98,7 @@ pub struct dqlitepy_value {
     pub real: f64,
     /// Bytes of a text, blob or ISO8601 time; the text of a row is not NUL-terminated.
     pub data: *const c_void,
-    /// The number of bytes. For a parameter's text that ends with a NUL it may be -1, since 0.10.0.
+    /// The number of bytes. For a parameter's text that ends with a NUL it may be -1.
     pub size: u64,
 }
 

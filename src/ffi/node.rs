@@ -27,7 +27,6 @@ use crate::node::Node;
 /// @param handle_out receives the node, which the caller releases with dqlitepy_node_destroy; 0 on failure
 /// @note Does not block, unless the disk does not answer.
 /// @return DQLITEPY_OK or DQLITEPY_INVALID
-/// @since 0.1.0
 ///
 /// # Safety
 /// The strings are NULL or NUL-terminated, `handle_out` is NULL or writable.
@@ -54,7 +53,6 @@ pub unsafe extern "C" fn dqlitepy_node_create(
 /// @param handle_out receives the node, which the caller releases with dqlitepy_node_destroy; 0 on failure
 /// @note Does not block, unless the disk does not answer.
 /// @return DQLITEPY_OK or DQLITEPY_INVALID
-/// @since 0.1.0
 ///
 /// # Safety
 /// The strings are NULL or NUL-terminated, `handle_out` is NULL or writable.
@@ -115,7 +113,6 @@ unsafe fn create(
 ///   already running), DQLITEPY_NOLEADER, DQLITEPY_SHUTDOWN, DQLITEPY_TIMEOUT, DQLITEPY_INTERRUPTED or DQLITEPY_INTERNAL (the
 ///   port or directory is in use, or files are damaged). If auto-recovery has set damaged files aside, the result is DQLITEPY_OK
 ///   and dqlitepy_last_error names them
-/// @since 0.1.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_start(handle: dqlitepy_handle) -> c_int {
     guard_on(handle, || {
@@ -146,7 +143,6 @@ fn tell_warning(handle: dqlitepy_handle, node: &Node) {
 /// @note Blocks as dqlitepy_node_start.
 /// @return as dqlitepy_node_start; DQLITEPY_MISUSE also if the directory holds no data or the cluster has a leader,
 ///   or if a node with other TLS settings runs at a member's address
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_recover(handle: dqlitepy_handle) -> c_int {
     guard_on(handle, || {
@@ -164,7 +160,6 @@ pub extern "C" fn dqlitepy_node_recover(handle: dqlitepy_handle) -> c_int {
 /// @param handle a node that is not running
 /// @note Blocks for some seconds for each member that does not answer, and cannot be interrupted.
 /// @return as dqlitepy_node_recover
-/// @since 0.9.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_check_recovery(handle: dqlitepy_handle) -> c_int {
     guard_on(handle, || object::<Node>(handle)?.check_recovery())
@@ -183,7 +178,6 @@ pub extern "C" fn dqlitepy_node_check_recovery(handle: dqlitepy_handle) -> c_int
 /// @note Blocks as dqlitepy_node_start.
 /// @return as dqlitepy_node_start; DQLITEPY_MISUSE also if a node answers at the old address, no other member is known,
 ///   or the node is no longer a member
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_change_address(handle: dqlitepy_handle) -> c_int {
     guard_on(handle, || {
@@ -202,7 +196,6 @@ pub extern "C" fn dqlitepy_node_change_address(handle: dqlitepy_handle) -> c_int
 /// @note Blocks for the node's timeout at most.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_MISUSE (it does not run), DQLITEPY_STOPPED,
 ///   DQLITEPY_RETRY (no other member can lead now), or as dqlitepy_client_transfer
-/// @since 0.1.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_handover(handle: dqlitepy_handle) -> c_int {
     guard_on(handle, || object::<Node>(handle)?.handover())
@@ -218,7 +211,6 @@ pub extern "C" fn dqlitepy_node_handover(handle: dqlitepy_handle) -> c_int {
 /// @note Blocks until the node has stopped, 30 s at most (dqlitepy_node_set_stop_timeout).
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_MISUSE (never started), DQLITEPY_STOPPED,
 ///   DQLITEPY_TIMEOUT (it continues to stop in the background) or DQLITEPY_INTERNAL
-/// @since 0.1.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_stop(handle: dqlitepy_handle) -> c_int {
     guard_release(handle, || object::<Node>(handle)?.stop())
@@ -231,7 +223,6 @@ pub extern "C" fn dqlitepy_node_stop(handle: dqlitepy_handle) -> c_int {
 /// @param handle the node; an unknown handle is ignored
 /// @note Blocks until the node has stopped, 30 s at most (dqlitepy_node_set_stop_timeout). After that timeout, the node continues
 ///   to stop in the background.
-/// @since 0.1.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_destroy(handle: dqlitepy_handle) {
     guard_release(handle, || {
@@ -252,7 +243,6 @@ pub extern "C" fn dqlitepy_node_destroy(handle: dqlitepy_handle) {
 /// @param handle the node
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID (not a node)
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_interrupt(handle: dqlitepy_handle) -> c_int {
     guard_always_on(handle, || {
@@ -265,7 +255,7 @@ pub extern "C" fn dqlitepy_node_interrupt(handle: dqlitepy_handle) -> c_int {
 /// dqlitepy_node_query use.
 ///
 /// The handle keeps a separate session for each database that it opens. A transaction therefore stays open when you open another
-/// database. Since 0.4, the database stays the current one after dqlitepy_node_stop and dqlitepy_node_start on this handle, unless
+/// database. The database stays the current one after dqlitepy_node_stop and dqlitepy_node_start on this handle, unless
 /// its session had a transaction, settings or temporary objects.
 ///
 /// While the node waits for an absent host (dqlitepy_node_start), the call returns at once, and the first statement opens the
@@ -277,7 +267,6 @@ pub extern "C" fn dqlitepy_node_interrupt(handle: dqlitepy_handle) -> c_int {
 /// @note Blocks until the leader has answered, for the node's timeout at most.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_MISUSE (the node does not run), DQLITEPY_NOLEADER,
 ///   DQLITEPY_SHUTDOWN, DQLITEPY_STOPPED, DQLITEPY_INTERRUPTED or DQLITEPY_INTERNAL
-/// @since 0.1.0
 ///
 /// # Safety
 /// `db_name` is NULL or a NUL-terminated string.
@@ -298,7 +287,6 @@ pub unsafe extern "C" fn dqlitepy_node_open_db(handle: dqlitepy_handle, db_name:
 /// @param max_age_ms as for dqlitepy_session_set_read_mode
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_NOTFOUND
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_read_mode(handle: dqlitepy_handle, mode: c_int, max_age_ms: c_uint) -> c_int {
     guard_always_on(handle, || {
@@ -314,7 +302,6 @@ pub extern "C" fn dqlitepy_node_set_read_mode(handle: dqlitepy_handle, mode: c_i
 /// @param max_bytes as for dqlitepy_session_set_replay
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node runs)
-/// @since 0.6.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_replay(handle: dqlitepy_handle, max_bytes: u64) -> c_int {
     guard_on(handle, || object::<Node>(handle)?.set_replay(max_bytes))
@@ -338,7 +325,6 @@ pub extern "C" fn dqlitepy_node_set_replay(handle: dqlitepy_handle, max_bytes: u
 /// @return DQLITEPY_OK, DQLITEPY_SQL + SQLite's primary code, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_MISUSE,
 ///   DQLITEPY_NOLEADER, DQLITEPY_SHUTDOWN, DQLITEPY_STOPPED, DQLITEPY_TIMEOUT, DQLITEPY_UNKNOWN, DQLITEPY_RETRY,
 ///   DQLITEPY_TRANSACTION_LOST, DQLITEPY_SETTINGS_LOST, DQLITEPY_INTERRUPTED or DQLITEPY_INTERNAL
-/// @since 0.1.0
 ///
 /// # Safety
 /// `sql` is NULL or a NUL-terminated string, the other pointers are NULL or writable.
@@ -365,7 +351,7 @@ pub unsafe extern "C" fn dqlitepy_node_exec(
 
 /// Executes one SQL statement and returns its rows as a JSON array of objects, with keys in the order of the columns.
 ///
-/// Of several columns named `id`, the last has the key `id`, and the earlier ones `id:1`, `id:2` and so on (since 0.10.0).
+/// Of several columns named `id`, the last has the key `id`, and the earlier ones `id:1`, `id:2` and so on.
 ///
 /// Integers are exact. A real is written as the shortest text that parses back to the same number. Infinity is written as 9e999.
 /// BOOLEAN columns give true or false; DATE, DATETIME and TIMESTAMP columns give RFC 3339. Texts and blobs are strings, in which
@@ -377,7 +363,6 @@ pub unsafe extern "C" fn dqlitepy_node_exec(
 /// @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
 /// @note Blocks as dqlitepy_node_exec.
 /// @return as dqlitepy_node_exec
-/// @since 0.1.0
 ///
 /// # Safety
 /// `sql` is NULL or a NUL-terminated string, `json_out` is NULL or writable.
@@ -415,7 +400,6 @@ pub unsafe extern "C" fn dqlitepy_node_query(
 /// @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
 /// @note Blocks as dqlitepy_node_exec.
 /// @return as dqlitepy_node_exec
-/// @since 0.4.0
 ///
 /// # Safety
 /// `sql` is NULL or a NUL-terminated string, `json_out` is NULL or writable.

@@ -12,8 +12,6 @@ use crate::node::Node;
 
 /// The entry point of a SQLite extension, cast to this type as for sqlite3_auto_extension. Its real type is
 /// `int (*)(sqlite3 *, char **, const sqlite3_api_routines *)`.
-///
-/// @since 0.5.0
 pub type dqlitepy_extension_entry = Option<unsafe extern "C" fn()>;
 
 /// Runs the foreign code only for a node that can take it, and without that node's lock.
@@ -39,7 +37,6 @@ fn add(handle: dqlitepy_handle, load: impl FnOnce() -> Result<Extension>) -> Res
 /// @note Blocks while the file is loaded and tried on an empty database.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID (with the loader's or the extension's message), DQLITEPY_NOTFOUND (handle) or
 ///   DQLITEPY_MISUSE (the node is running)
-/// @since 0.5.0
 ///
 /// # Safety
 /// `path` and `entry_point` are NULL or NUL-terminated strings.
@@ -67,7 +64,6 @@ pub unsafe extern "C" fn dqlitepy_node_add_extension(
 /// @param entry is called now, and later for each connection on any thread
 /// @note Blocks while the extension is tried on an empty database.
 /// @return as dqlitepy_node_add_extension
-/// @since 0.5.0
 ///
 /// # Safety
 /// `name` is NULL or a NUL-terminated string. `entry` is NULL, or an entry point that stays valid.
@@ -100,7 +96,6 @@ pub unsafe extern "C" fn dqlitepy_node_add_linked_extension(
 /// @param enabled 0 to disable, any other value to enable
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
-/// @since 0.5.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_reader_extensions(handle: dqlitepy_handle, enabled: c_int) -> c_int {
     configure(handle, |config| {

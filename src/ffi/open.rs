@@ -26,7 +26,6 @@ use crate::{handle, open};
 /// @note Blocks while the node reads its data, for about 5 s at most. It does not wait for other hosts: statements do. With
 ///   `shared=no` it blocks as dqlitepy_node_start.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID (a wrong key is named, and nothing was created), or as dqlitepy_node_start
-/// @since 0.7.0
 ///
 /// # Safety
 /// `uri` is NULL or a NUL-terminated string, `session_out` is NULL or writable.
@@ -49,7 +48,6 @@ pub unsafe extern "C" fn dqlitepy_open(uri: *const c_char, session_out: *mut dql
 ///
 /// @note Blocks as dqlitepy_node_stop, for each node.
 /// @return DQLITEPY_OK, also without such nodes, or as dqlitepy_node_stop
-/// @since 0.7.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_shutdown() -> c_int {
     guard_always(open::shut_down)

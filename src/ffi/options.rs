@@ -10,29 +10,29 @@ use crate::ffi::{args, dqlitepy_handle, object};
 use crate::memory;
 use crate::node::{Bootstrap, Config, Node};
 
-/// Log retention strategy: keeps a fixed number of Raft log entries after a snapshot has covered them. Since 0.2.0.
+/// Log retention strategy: keeps a fixed number of Raft log entries after a snapshot has covered them.
 pub const DQLITEPY_TRAILING_STATIC: c_int = 0;
 /// Log retention strategy: like DQLITEPY_TRAILING_STATIC, but keeps fewer entries if their total size exceeds that of the
-/// snapshot. Since 0.2.0.
+/// snapshot.
 pub const DQLITEPY_TRAILING_DYNAMIC: c_int = 1;
 
-/// Bootstrap mode: another name for DQLITEPY_BOOTSTRAP_UNANIMOUS. Since 0.2.0.
+/// Bootstrap mode: another name for DQLITEPY_BOOTSTRAP_UNANIMOUS.
 pub const DQLITEPY_BOOTSTRAP_AUTO: c_int = 0;
-/// Bootstrap mode: the node never creates a cluster, and waits until it is a member of an existing one. Since 0.2.0.
+/// Bootstrap mode: the node never creates a cluster, and waits until it is a member of an existing one.
 pub const DQLITEPY_BOOTSTRAP_NEVER: c_int = 1;
 /// Bootstrap mode: the node creates a cluster regardless of its position in the member list, and of listed nodes that do not
-/// answer. Since 0.2.0.
+/// answer.
 pub const DQLITEPY_BOOTSTRAP_FORCE: c_int = 2;
 /// Bootstrap mode: the first node in the member list creates a cluster only after all other listed nodes have confirmed that they
-/// have no data. Since 0.2.0.
+/// have no data.
 pub const DQLITEPY_BOOTSTRAP_UNANIMOUS: c_int = 3;
 
 /// Storage mode: taken from the environment variable DQLITEPY_STORAGE. If that is unset, an existing data directory keeps its
-/// mode, and a new one uses DQLITEPY_STORAGE_MEMORY. Since 0.3.
+/// mode, and a new one uses DQLITEPY_STORAGE_MEMORY.
 pub const DQLITEPY_STORAGE_DEFAULT: c_int = 0;
-/// Storage mode: the node holds all databases in memory. Since 0.3.
+/// Storage mode: the node holds all databases in memory.
 pub const DQLITEPY_STORAGE_MEMORY: c_int = 1;
-/// Storage mode: the node keeps the databases in its data directory, and uses memory as a cache. Since 0.3.
+/// Storage mode: the node keeps the databases in its data directory, and uses memory as a cache.
 pub const DQLITEPY_STORAGE_FILE: c_int = 2;
 
 /// Sets the address on which the node listens, if that differs from its advertised address. Use "0.0.0.0:9001", for example, to
@@ -47,7 +47,6 @@ pub const DQLITEPY_STORAGE_FILE: c_int = 2;
 /// @param address NUL-terminated UTF-8 "host:port"; port 0 means the port of the node's address
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
-/// @since 0.1.0
 ///
 /// # Safety
 /// `address` is NULL or a NUL-terminated string.
@@ -70,7 +69,6 @@ pub unsafe extern "C" fn dqlitepy_node_set_bind_address(handle: dqlitepy_handle,
 /// @param enabled 0 to disable, any other value to enable
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
-/// @since 0.1.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_auto_recovery(handle: dqlitepy_handle, enabled: c_int) -> c_int {
     configure(handle, |config| {
@@ -86,7 +84,6 @@ pub extern "C" fn dqlitepy_node_set_auto_recovery(handle: dqlitepy_handle, enabl
 /// @param msecs milliseconds (default: 5000); 0: a write does not wait
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
-/// @since 0.1.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_busy_timeout(handle: dqlitepy_handle, msecs: c_uint) -> c_int {
     configure(handle, |config| config.set("busy_timeout_ms", &msecs.to_string()))
@@ -100,7 +97,6 @@ pub extern "C" fn dqlitepy_node_set_busy_timeout(handle: dqlitepy_handle, msecs:
 /// @param enabled 0 to disable, any other value to enable
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
-/// @since 0.1.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_snapshot_compression(handle: dqlitepy_handle, enabled: c_int) -> c_int {
     configure(handle, |config| {
@@ -120,7 +116,6 @@ pub extern "C" fn dqlitepy_node_set_snapshot_compression(handle: dqlitepy_handle
 /// @param ms milliseconds, 1 to 3600000. Without this call, elections begin after 3 s and heartbeats come every 0.5 s
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
-/// @since 0.1.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_network_latency_ms(handle: dqlitepy_handle, ms: c_uint) -> c_int {
     configure(handle, |config| config.set("network_latency_ms", &ms.to_string()))
@@ -132,7 +127,6 @@ pub extern "C" fn dqlitepy_node_set_network_latency_ms(handle: dqlitepy_handle, 
 /// @param msecs milliseconds; 0: the value of dqlitepy_set_default_timeout (default: 30000)
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_timeout(handle: dqlitepy_handle, msecs: c_uint) -> c_int {
     configure(handle, |config| {
@@ -149,7 +143,6 @@ pub extern "C" fn dqlitepy_node_set_timeout(handle: dqlitepy_handle, msecs: c_ui
 /// @param msecs milliseconds; 0: the value of dqlitepy_set_default_timeout (default: 30000)
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID (not a node) or DQLITEPY_NOTFOUND
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_start_timeout(handle: dqlitepy_handle, msecs: c_uint) -> c_int {
     guard_on(handle, || {
@@ -166,7 +159,6 @@ pub extern "C" fn dqlitepy_node_set_start_timeout(handle: dqlitepy_handle, msecs
 /// @param msecs milliseconds; 0: the value of dqlitepy_set_default_timeout (default: 30000)
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID (not a node) or DQLITEPY_NOTFOUND
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_stop_timeout(handle: dqlitepy_handle, msecs: c_uint) -> c_int {
     guard_on(handle, || {
@@ -186,7 +178,6 @@ pub extern "C" fn dqlitepy_node_set_stop_timeout(handle: dqlitepy_handle, msecs:
 /// @param voters 1 or more (default: 3)
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_voters(handle: dqlitepy_handle, voters: c_uint) -> c_int {
     configure(handle, |config| config.set("voters", &voters.to_string()))
@@ -201,7 +192,6 @@ pub extern "C" fn dqlitepy_node_set_voters(handle: dqlitepy_handle, voters: c_ui
 /// @param standbys the number (default: 3)
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_standbys(handle: dqlitepy_handle, standbys: c_uint) -> c_int {
     configure(handle, |config| config.set("standbys", &standbys.to_string()))
@@ -216,7 +206,6 @@ pub extern "C" fn dqlitepy_node_set_standbys(handle: dqlitepy_handle, standbys: 
 /// @param domain any number (default: 0)
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_failure_domain(handle: dqlitepy_handle, domain: c_ulonglong) -> c_int {
     configure(handle, |config| config.set("failure_domain", &domain.to_string()))
@@ -231,7 +220,6 @@ pub extern "C" fn dqlitepy_node_set_failure_domain(handle: dqlitepy_handle, doma
 /// @param weight any number (default: 0)
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_weight(handle: dqlitepy_handle, weight: c_ulonglong) -> c_int {
     configure(handle, |config| config.set("weight", &weight.to_string()))
@@ -254,7 +242,6 @@ pub extern "C" fn dqlitepy_node_set_weight(handle: dqlitepy_handle, weight: c_ul
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running). With
 ///   DQLITEPY_BOOTSTRAP_NEVER, a node fails to start if it has no data and no other nodes are listed
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_bootstrap(handle: dqlitepy_handle, mode: c_int) -> c_int {
     configure(handle, |config| {
@@ -283,7 +270,6 @@ pub extern "C" fn dqlitepy_node_set_bootstrap(handle: dqlitepy_handle, mode: c_i
 /// @param cluster_id NUL-terminated, 32 hexadecimal digits, as dqlitepy_node_state and dqlitepy_client_status return them
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
-/// @since 0.2.0
 ///
 /// # Safety
 /// `cluster_id` is NULL or a NUL-terminated string.
@@ -319,7 +305,6 @@ pub unsafe extern "C" fn dqlitepy_node_set_cluster_id(handle: dqlitepy_handle, c
 ///   most `trailing` entries
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_snapshot_params(
     handle: dqlitepy_handle,
@@ -350,7 +335,6 @@ pub extern "C" fn dqlitepy_node_set_snapshot_params(
 /// @param bytes a power of 2 from 512 to 262144 (default: what suits the file system)
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_block_size(handle: dqlitepy_handle, bytes: c_uint) -> c_int {
     configure(handle, |config| config.set("block_size", &bytes.to_string()))
@@ -368,7 +352,6 @@ pub extern "C" fn dqlitepy_node_set_block_size(handle: dqlitepy_handle, bytes: c
 /// @param enabled 0 to disable, any other value to enable
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_caller_threads(handle: dqlitepy_handle, enabled: c_int) -> c_int {
     configure(handle, |config| {
@@ -393,7 +376,6 @@ pub extern "C" fn dqlitepy_node_set_caller_threads(handle: dqlitepy_handle, enab
 /// @param bytes at least 16 MiB; 0 (default): the limit of the process's cgroup, if it has one; ULLONG_MAX: no limit
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_memory_limit(handle: dqlitepy_handle, bytes: c_ulonglong) -> c_int {
     configure(handle, |config| {
@@ -415,7 +397,6 @@ pub extern "C" fn dqlitepy_node_set_memory_limit(handle: dqlitepy_handle, bytes:
 /// @param mode DQLITEPY_STORAGE_DEFAULT, DQLITEPY_STORAGE_MEMORY or DQLITEPY_STORAGE_FILE
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
-/// @since 0.3.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_storage(handle: dqlitepy_handle, mode: c_int) -> c_int {
     configure(handle, |config| {
@@ -455,7 +436,6 @@ pub extern "C" fn dqlitepy_node_set_storage(handle: dqlitepy_handle, mode: c_int
 /// @param enabled 0 to disable, any other value to enable; default: enabled if the environment has DQLITEPY_SHARED=yes
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
-/// @since 0.6.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_shared(handle: dqlitepy_handle, enabled: c_int) -> c_int {
     configure(handle, |config| {
@@ -474,7 +454,6 @@ pub extern "C" fn dqlitepy_node_set_shared(handle: dqlitepy_handle, enabled: c_i
 /// @param value NUL-terminated UTF-8, which the library copies
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
-/// @since 0.8.0
 ///
 /// # Safety
 /// `key` and `value` are NULL or NUL-terminated strings.

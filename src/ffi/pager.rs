@@ -20,7 +20,6 @@ use crate::node::Node;
 /// @param pager_out receives the handle, which the caller closes with dqlitepy_pager_close
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_MISUSE or DQLITEPY_STOPPED
-/// @since 0.4.0
 ///
 /// # Safety
 /// The texts are NULL or NUL-terminated. `pager_out` is NULL or writable.
@@ -47,14 +46,13 @@ pub unsafe extern "C" fn dqlitepy_pager_open(
 /// Raises or lowers a pager's lock. Raising it from 0 pins the present state, and lowering it discards the written pages.
 ///
 /// @param pager the pager
-/// @param level 0 for no lock, 1 to pin a state, or 2 to also take the cluster's write lock. Since 0.6.0, 3 raises
+/// @param level 0 for no lock, 1 to pin a state, or 2 to also take the cluster's write lock. Level 3 raises
 ///   the lock from 0 to 1 and reserves the write lock. After about 250 ms without level 2, the reservation yields to other writers
 /// @param wait_ms how long to wait in the leader's queue for the write lock, in milliseconds; at most 10,000
 /// @note Blocks for up to `wait_ms` and the default timeout of a node's calls.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT, DQLITEPY_SHUTDOWN, or
 ///   DQLITEPY_SQL + 5 if another writer has the lock. SQLite's extended code is 517 if one has committed after that state. After
 ///   an error the lock is as before.
-/// @since 0.4.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_pager_lock(pager: dqlitepy_handle, level: c_int, wait_ms: c_uint) -> c_int {
     guard_always_on(pager, || {
@@ -83,7 +81,6 @@ pub extern "C" fn dqlitepy_pager_lock(pager: dqlitepy_handle, level: c_int, wait
 /// @note Blocks while pages are fetched, each time for up to the default timeout of a node's calls.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_MISUSE, DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT,
 ///   DQLITEPY_SHUTDOWN or DQLITEPY_STALE (no node has the pinned state any more)
-/// @since 0.4.0
 ///
 /// # Safety
 /// `bytes` is NULL or has room for `size` bytes.
@@ -115,7 +112,6 @@ pub unsafe extern "C" fn dqlitepy_pager_read(
 /// @note Blocks only for a temporary file, and to ask whether the cluster takes a transaction above 480 MiB.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_MISUSE, DQLITEPY_NOMEM or DQLITEPY_SQL + 13. If a page
 ///   cannot be kept, the transaction is discarded, and the lock is 1.
-/// @since 0.4.0
 ///
 /// # Safety
 /// `bytes` is NULL or points to `size` bytes.
@@ -140,7 +136,6 @@ pub unsafe extern "C" fn dqlitepy_pager_write(
 /// @note Blocks until a majority has the commit, for up to the default timeout of a node's calls and 1 s for each 4 MiB.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_MISUSE, DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT,
 ///   DQLITEPY_SHUTDOWN, DQLITEPY_TRANSACTION_LOST, DQLITEPY_UNKNOWN (it may have been committed), or DQLITEPY_SQL + SQLite's code
-/// @since 0.4.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_pager_commit(pager: dqlitepy_handle, database_pages: u32) -> c_int {
     guard_on(pager, || object::<Pager>(pager)?.commit(database_pages))
@@ -151,7 +146,6 @@ pub extern "C" fn dqlitepy_pager_commit(pager: dqlitepy_handle, database_pages: 
 /// @param pager the pager
 /// @note Blocks while the write lock is released.
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID (not a pager)
-/// @since 0.4.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_pager_close(pager: dqlitepy_handle) -> c_int {
     guard_release(pager, || remove_with_error::<Pager>(pager).map(drop))

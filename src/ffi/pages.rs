@@ -11,7 +11,6 @@ use crate::pages::{PAGE_SIZE, Version};
 
 /// A run of consecutive pages from one state of a database. Pages have 4096 bytes and are numbered from 1.
 ///
-/// @since 0.2.0
 #[repr(C)]
 pub struct dqlitepy_page_run {
     /// The size of this struct in bytes. Later versions may add members at its end.
@@ -40,7 +39,6 @@ pub struct dqlitepy_page_run {
 /// @param data the pointer that was given with the callback
 /// @param run a sequence of consecutive pages; valid until the callback returns
 /// @return 0 to continue, another value to cancel the call
-/// @since 0.2.0
 pub type dqlitepy_pages_callback =
     Option<unsafe extern "C" fn(data: *mut c_void, run: *const dqlitepy_page_run) -> c_int>;
 
@@ -64,7 +62,6 @@ pub type dqlitepy_pages_callback =
 ///   DQLITEPY_SHUTDOWN, DQLITEPY_TIMEOUT, DQLITEPY_RETRY, DQLITEPY_INTERRUPTED (by `take` or dqlitepy_session_interrupt),
 ///   DQLITEPY_INTERNAL, or DQLITEPY_SQL + SQLite's code. The result is DQLITEPY_SQL + 12 if the leader does not support reading
 ///   pages, for example because it runs go-dqlite. After an error, the callback has received an incomplete set of pages.
-/// @since 0.2.0
 ///
 /// # Safety
 /// `take` is NULL or safe to call with `data` until this returns.
@@ -92,7 +89,6 @@ pub unsafe extern "C" fn dqlitepy_session_read_pages(
 /// @param index_out receives the index of the last Raft log entry that the state includes
 /// @note Blocks until the leader has answered, or the session's timeout ends.
 /// @return as dqlitepy_session_read_pages; DQLITEPY_SQL + 12 if the leader runs go-dqlite
-/// @since 0.5.0
 ///
 /// # Safety
 /// `index_out` is NULL or writable.
@@ -119,7 +115,6 @@ pub unsafe extern "C" fn dqlitepy_session_hold_databases(session: dqlitepy_handl
 /// @param data passed to `take`
 /// @note Blocks as dqlitepy_session_read_pages does.
 /// @return as dqlitepy_session_read_pages; DQLITEPY_INVALID if `at` is 0; DQLITEPY_SQL + 4 if the leader has no such hold
-/// @since 0.5.0
 ///
 /// # Safety
 /// `take` is NULL or safe to call with `data` until this returns.

@@ -8,26 +8,24 @@ use crate::ffi::guard::{check_memory, guard, guard_always_on, guard_on, with};
 use crate::ffi::{alloc, args, dqlitepy_handle, object, rows, rows_handle, statement};
 use crate::{handle, memory};
 
-/// Flag of dqlitepy_session_state: a transaction is open, or is lost and awaits its ROLLBACK. Since 0.6.0.
+/// Flag of dqlitepy_session_state: a transaction is open, or is lost and awaits its ROLLBACK.
 pub const DQLITEPY_STATE_TRANSACTION: c_int = 1;
 /// Flag of dqlitepy_session_state: there are temporary objects, attached databases or settings that the saved text cannot restore.
-/// Since 0.6.0.
 pub const DQLITEPY_STATE_TEMPORARY: c_int = 2;
-/// Flag of dqlitepy_session_state: last_insert_rowid(), changes() or total_changes() may be other than 0. Since 0.6.0.
+/// Flag of dqlitepy_session_state: last_insert_rowid(), changes() or total_changes() may be other than 0.
 pub const DQLITEPY_STATE_COUNTERS: c_int = 4;
-/// Flag of dqlitepy_session_state: the latest PRAGMA foreign_keys has said OFF, even if SQLite has ignored it. Since 0.6.0.
+/// Flag of dqlitepy_session_state: the latest PRAGMA foreign_keys has said OFF, even if SQLite has ignored it.
 pub const DQLITEPY_STATE_FOREIGN_KEYS_OFF: c_int = 8;
 /// Flag of dqlitepy_session_state: do not repeat the lost transaction automatically. An operator or the limit for idle transactions
-/// has ended it, or two leaders have failed while they ran it. Since 0.6.0.
+/// has ended it, or two leaders have failed while they ran it.
 pub const DQLITEPY_STATE_STOPPED: c_int = 16;
 
-/// Flag of dqlitepy_sql_classify: the statement may return rows. A change has this flag only with RETURNING. Since 0.10.0.
+/// Flag of dqlitepy_sql_classify: the statement may return rows. A change has this flag only with RETURNING.
 pub const DQLITEPY_SQL_ROWS: c_int = 1;
 /// Flag of dqlitepy_sql_classify: the text reads last_insert_rowid(), changes(), total_changes() or pragma_data_version.
-/// Since 0.10.0.
 pub const DQLITEPY_SQL_COUNTERS: c_int = 2;
 
-/// The changes of one statement of dqlitepy_session_exec_writes. Since 0.7.0.
+/// The changes of one statement of dqlitepy_session_exec_writes.
 #[repr(C)]
 #[derive(Clone, Copy, Default)]
 pub struct dqlitepy_changes {
@@ -50,7 +48,6 @@ pub struct dqlitepy_changes {
 /// @note Blocks only to roll back a transaction, and while another thread uses the session.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_TIMEOUT, DQLITEPY_SHUTDOWN, DQLITEPY_STOPPED or
 ///   DQLITEPY_MISUSE (rows are still arriving). After a failure the session is not reset
-/// @since 0.6.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_session_reset(session: dqlitepy_handle) -> c_int {
     guard_on(session, || object::<SharedSession>(session)?.resume(""))
@@ -65,7 +62,6 @@ pub extern "C" fn dqlitepy_session_reset(session: dqlitepy_handle) -> c_int {
 ///   NULL on failure. The text of a new session is empty
 /// @note Blocks only while another thread uses the session.
 /// @return as dqlitepy_session_reset
-/// @since 0.6.0
 ///
 /// # Safety
 /// Both pointers are NULL or writable.
@@ -105,7 +101,6 @@ pub unsafe extern "C" fn dqlitepy_session_state(
 /// @param saved a text of dqlitepy_session_state, from any process. A forged one can do no more than SQL on this session
 /// @note Blocks as dqlitepy_session_reset.
 /// @return as dqlitepy_session_reset; DQLITEPY_INVALID also if the text is malformed
-/// @since 0.6.0
 ///
 /// # Safety
 /// `saved` is NULL or a NUL-terminated string.
@@ -134,7 +129,6 @@ pub unsafe extern "C" fn dqlitepy_session_resume(session: dqlitepy_handle, saved
 ///   closes with dqlitepy_session_close. It receives 0 on failure, and if the session has temporary objects or attached databases
 /// @note Does not block, even during a call of another thread. The spare session connects at its first statement.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_NOMEM, DQLITEPY_SHUTDOWN or DQLITEPY_STOPPED
-/// @since 0.9.0
 ///
 /// # Safety
 /// `spare_out` is NULL or writable.
@@ -170,7 +164,6 @@ pub unsafe extern "C" fn dqlitepy_session_spare(
 /// @param session the session
 /// @note Blocks as dqlitepy_session_exec.
 /// @return as dqlitepy_session_exec; roll back after a failure. DQLITEPY_MISUSE without such a transaction
-/// @since 0.10.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_session_offer_lock(session: dqlitepy_handle) -> c_int {
     guard_on(session, || object::<SharedSession>(session)?.offer_lock())
@@ -185,7 +178,6 @@ pub extern "C" fn dqlitepy_session_offer_lock(session: dqlitepy_handle) -> c_int
 /// @param flags_out receives a sum of DQLITEPY_SQL_ROWS and DQLITEPY_SQL_COUNTERS; may be NULL
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_NOMEM
-/// @since 0.10.0
 ///
 /// # Safety
 /// `sql` is NULL or readable for its size, and the other pointers are NULL or writable.
@@ -225,7 +217,6 @@ pub unsafe extern "C" fn dqlitepy_sql_classify(
 /// @param rows_out receives the rows, which the caller closes with dqlitepy_rows_close; 0 on failure
 /// @note Blocks as dqlitepy_session_exec.
 /// @return as dqlitepy_statement_exec
-/// @since 0.6.0
 ///
 /// # Safety
 /// `rows_out` is NULL or writable.
@@ -253,7 +244,6 @@ pub unsafe extern "C" fn dqlitepy_statement_run(statement: dqlitepy_handle, rows
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, the error that has ended the rows, or DQLITEPY_MISUSE (rows are still
 ///   arriving, another function has returned them, or a statement with RETURNING ran on a leader of go-dqlite)
-/// @since 0.6.0
 ///
 /// # Safety
 /// The pointers are NULL or writable.
@@ -290,7 +280,6 @@ pub unsafe extern "C" fn dqlitepy_rows_changes(
 ///   text is one INSERT, UPDATE or DELETE of at most 64 KiB without RETURNING; use dqlitepy_session_prepare then
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_NOMEM, DQLITEPY_SHUTDOWN or DQLITEPY_STOPPED
-/// @since 0.7.0
 ///
 /// # Safety
 /// As for dqlitepy_session_prepare.
@@ -325,7 +314,6 @@ pub unsafe extern "C" fn dqlitepy_session_prepare_write(
 /// @param changes_out receives `count` entries, also after a failure. The error belongs to the first that has not succeeded
 /// @note Blocks as dqlitepy_session_exec, with one timeout for all statements.
 /// @return as dqlitepy_statement_exec; DQLITEPY_MISUSE also without a transaction, or for another kind of statement
-/// @since 0.7.0
 ///
 /// # Safety
 /// `statements` is NULL or has `count` readable entries, and `changes_out` is NULL or has `count` writable ones.

@@ -44,7 +44,6 @@ pub(super) fn submit(queue: dqlitepy_handle, token: u64, work: impl FnOnce() -> 
 /// @param queue_out receives the queue, which the caller closes with dqlitepy_queue_close; 0 on failure
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_INTERNAL (no file descriptor is left)
-/// @since 0.2.0
 ///
 /// # Safety
 /// `queue_out` is NULL or writable.
@@ -65,7 +64,6 @@ pub unsafe extern "C" fn dqlitepy_queue_open(capacity: u64, queue_out: *mut dqli
 ///   Remove it from the event loop before dqlitepy_queue_close
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
-/// @since 0.2.0
 ///
 /// # Safety
 /// `fd_out` is NULL or writable.
@@ -95,7 +93,6 @@ pub unsafe extern "C" fn dqlitepy_queue_fd(queue: dqlitepy_handle, fd_out: *mut 
 /// @param count_out receives how many were fetched; fewer than `max` means that none is left
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
-/// @since 0.2.0
 ///
 /// # Safety
 /// `completions` points to `max` writable places, or is NULL; `count_out` is NULL or writable.
@@ -132,7 +129,6 @@ pub unsafe extern "C" fn dqlitepy_queue_poll(
 /// @param token the token of the requests
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND (no such request, or it has ended) or DQLITEPY_INVALID
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_queue_cancel(queue: dqlitepy_handle, token: u64) -> c_int {
     guard_always_on(queue, || match object::<Queue>(queue)?.cancel(token) {
@@ -152,7 +148,6 @@ pub extern "C" fn dqlitepy_queue_cancel(queue: dqlitepy_handle, token: u64) -> c
 /// @param queue the queue
 /// @note Blocks until the cancelled requests have ended.
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_queue_close(queue: dqlitepy_handle) -> c_int {
     guard_release(queue, || {
@@ -169,7 +164,6 @@ pub extern "C" fn dqlitepy_queue_close(queue: dqlitepy_handle) -> c_int {
 /// @param db_name as for dqlitepy_session_open
 /// @note Does not block.
 /// @return as described for dqlitepy_queue_open
-/// @since 0.2.0
 ///
 /// # Safety
 /// `db_name` is NULL or a NUL-terminated string.
@@ -197,7 +191,6 @@ pub unsafe extern "C" fn dqlitepy_queue_session_open(
 /// @param db_name as for dqlitepy_session_open
 /// @note Does not block.
 /// @return as described for dqlitepy_queue_open
-/// @since 0.2.0
 ///
 /// # Safety
 /// The strings are NULL or NUL-terminated.
@@ -231,7 +224,6 @@ pub unsafe extern "C" fn dqlitepy_queue_session_open_addresses(
 /// @param pool as for dqlitepy_set_tls
 /// @note Blocks only to read the certificate and key files.
 /// @return as described for dqlitepy_queue_open
-/// @since 0.2.0
 ///
 /// # Safety
 /// The strings are NULL or NUL-terminated.
@@ -268,7 +260,6 @@ pub unsafe extern "C" fn dqlitepy_queue_session_open_tls(
 /// @param session the session, whose handle is invalid from now on
 /// @note Does not block.
 /// @return as described for dqlitepy_queue_open
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_queue_session_close(queue: dqlitepy_handle, token: u64, session: dqlitepy_handle) -> c_int {
     guard_release([queue, session], || {
@@ -290,7 +281,6 @@ pub extern "C" fn dqlitepy_queue_session_close(queue: dqlitepy_handle, token: u6
 /// @param count the number of values
 /// @note Does not block.
 /// @return as described for dqlitepy_queue_open
-/// @since 0.2.0
 ///
 /// # Safety
 /// `sql` is NULL or as described above; `values` points to `count` values. In each text, blob or ISO8601 value, `data` points to
@@ -332,7 +322,6 @@ pub unsafe extern "C" fn dqlitepy_queue_session_exec(
 /// @note Does not block.
 /// @return as described for dqlitepy_queue_open, also DQLITEPY_MISUSE (the session is closed) and
 ///   DQLITEPY_STOPPED
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_queue_session_await_change(
     queue: dqlitepy_handle,
@@ -362,7 +351,6 @@ pub extern "C" fn dqlitepy_queue_session_await_change(
 /// @param count the number of values
 /// @note Does not block.
 /// @return as described for dqlitepy_queue_open
-/// @since 0.2.0
 ///
 /// # Safety
 /// As for dqlitepy_queue_session_exec.
@@ -400,7 +388,6 @@ pub unsafe extern "C" fn dqlitepy_queue_session_query(
 /// @param sets the number of sets
 /// @note Does not block.
 /// @return as described for dqlitepy_queue_open
-/// @since 0.2.0
 ///
 /// # Safety
 /// `sql` is NULL or as described above; `values` points to `sets` times `columns` values. In each text, blob or ISO8601 value,
@@ -438,7 +425,6 @@ pub unsafe extern "C" fn dqlitepy_queue_session_exec_batch(
 /// @param sql_size as for dqlitepy_session_exec
 /// @note Does not block.
 /// @return as described for dqlitepy_queue_open
-/// @since 0.2.0
 ///
 /// # Safety
 /// `sql` is NULL or as described for dqlitepy_session_exec.
@@ -470,7 +456,6 @@ pub unsafe extern "C" fn dqlitepy_queue_session_prepare(
 /// @param statement the statement
 /// @note Does not block.
 /// @return as described for dqlitepy_queue_open
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_queue_statement_exec(
     queue: dqlitepy_handle,
@@ -492,7 +477,6 @@ pub extern "C" fn dqlitepy_queue_statement_exec(
 /// @param statement the statement
 /// @note Does not block.
 /// @return as described for dqlitepy_queue_open
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_queue_statement_query(
     queue: dqlitepy_handle,
@@ -514,7 +498,6 @@ pub extern "C" fn dqlitepy_queue_statement_query(
 /// @param statement the statement
 /// @note Does not block.
 /// @return as described for dqlitepy_queue_open
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_queue_statement_exec_batch(
     queue: dqlitepy_handle,
@@ -541,7 +524,6 @@ pub extern "C" fn dqlitepy_queue_statement_exec_batch(
 /// @param count the number of statements
 /// @note Does not block.
 /// @return as described for dqlitepy_queue_open
-/// @since 0.9.0
 ///
 /// # Safety
 /// `statements` is NULL or has `count` readable entries.
@@ -571,7 +553,6 @@ pub unsafe extern "C" fn dqlitepy_queue_session_run_whole(
 ///   rows, at a second call and on failure
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, or DQLITEPY_UNKNOWN if the results were lost for lack of memory
-/// @since 0.9.0
 ///
 /// # Safety
 /// `next_out` is NULL or writable.
@@ -607,7 +588,6 @@ fn first_result(mut results: VecDeque<ResultRows>) -> Result<dqlitepy_handle> {
 /// @param rows the rows
 /// @note Does not block.
 /// @return as described for dqlitepy_queue_open
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_queue_rows_more(queue: dqlitepy_handle, token: u64, rows: dqlitepy_handle) -> c_int {
     guard_on([queue, rows], || {
@@ -623,7 +603,6 @@ pub extern "C" fn dqlitepy_queue_rows_more(queue: dqlitepy_handle, token: u64, r
 /// @param rows the rows, whose handle and borrowed values are invalid from now on
 /// @note Does not block.
 /// @return as described for dqlitepy_queue_open
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_queue_rows_close(queue: dqlitepy_handle, token: u64, rows: dqlitepy_handle) -> c_int {
     guard_release([queue, rows], || {

@@ -11,27 +11,27 @@ use crate::ffi::{alloc, args, dqlitepy_completion, dqlitepy_handle, object};
 use crate::queue::{Outcome, Work};
 use crate::{memory, open};
 
-/// Action of a request: runs its single entry. Since 0.10.0.
+/// Action of a request: runs its single entry.
 pub const DQLITEPY_REQUEST_RUN: c_int = 0;
-/// Action of a request: runs its entries as dqlitepy_session_run_whole does. Since 0.10.0.
+/// Action of a request: runs its entries as dqlitepy_session_run_whole does.
 pub const DQLITEPY_REQUEST_WHOLE: c_int = 1;
-/// Action of a request: begins an IMMEDIATE transaction that no statement can commit. Since 0.10.0.
+/// Action of a request: begins an IMMEDIATE transaction that no statement can commit.
 pub const DQLITEPY_REQUEST_BEGIN: c_int = 2;
-/// Action of a request: the same for a DEFERRED transaction. Since 0.10.0.
+/// Action of a request: the same for a DEFERRED transaction.
 pub const DQLITEPY_REQUEST_BEGIN_DEFERRED: c_int = 3;
-/// Action of a request: the same for a read-only transaction. Since 0.10.0.
+/// Action of a request: the same for a read-only transaction.
 pub const DQLITEPY_REQUEST_BEGIN_READ_ONLY: c_int = 4;
-/// Action of a request: commits. After any failure, send DQLITEPY_REQUEST_ROLLBACK. Since 0.10.0.
+/// Action of a request: commits. After any failure, send DQLITEPY_REQUEST_ROLLBACK.
 pub const DQLITEPY_REQUEST_COMMIT: c_int = 5;
-/// Action of a request: ends any transaction, and also succeeds without one. Since 0.10.0.
+/// Action of a request: ends any transaction, and also succeeds without one.
 pub const DQLITEPY_REQUEST_ROLLBACK: c_int = 6;
-/// Flag of a request: the answer has only the changes. Since 0.10.0.
+/// Flag of a request: the answer has only the changes.
 pub const DQLITEPY_REQUEST_NO_ROWS: c_int = 16;
-/// Flag of DQLITEPY_REQUEST_RUN: the answer has only the first rows of a long result. Since 0.10.0.
+/// Flag of DQLITEPY_REQUEST_RUN: the answer has only the first rows of a long result.
 pub const DQLITEPY_REQUEST_FIRST_ROWS: c_int = 32;
-/// Flag of a request: an entry may hold several statements. Since 0.10.0.
+/// Flag of a request: an entry may hold several statements.
 pub const DQLITEPY_REQUEST_SCRIPT: c_int = 64;
-/// Flag of a request: statements that leave state in the session are refused with DQLITEPY_MISUSE. Since 0.10.0.
+/// Flag of a request: statements that leave state in the session are refused with DQLITEPY_MISUSE.
 pub const DQLITEPY_REQUEST_SHARED: c_int = 128;
 
 /// Runs statements with their values, or begins or ends a transaction. docs/reference/requests.md has the formats and the rules.
@@ -46,7 +46,6 @@ pub const DQLITEPY_REQUEST_SHARED: c_int = 128;
 /// @note Blocks as dqlitepy_session_exec.
 /// @return as dqlitepy_session_exec. For DQLITEPY_REQUEST_WHOLE as dqlitepy_session_run_whole, and `tail` is then the position of the
 ///   entry that has failed, from 1, or else 0
-/// @since 0.10.0
 ///
 /// # Safety
 /// `request` is NULL or has `size` readable bytes, and `result_out` is NULL or writable.
@@ -92,7 +91,6 @@ fn run(session: dqlitepy_handle, number: u64, how: c_int, request: &[u8]) -> Res
 /// @param result_out as for dqlitepy_session_request. Its `handle` is `rows` if still more follow, and otherwise 0
 /// @note Blocks as dqlitepy_rows_step, but not if dqlitepy_queue_rows_more has completed since the last answer.
 /// @return DQLITEPY_OK, or an error of dqlitepy_rows_step
-/// @since 0.10.0
 ///
 /// # Safety
 /// `result_out` is NULL or writable.
@@ -124,7 +122,6 @@ pub unsafe extern "C" fn dqlitepy_rows_answer(
 /// @param number a number for dqlitepy_session_request or dqlitepy_rows_answer
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
-/// @since 0.10.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_session_cancel(session: dqlitepy_handle, number: u64) -> c_int {
     guard_always_on(session, || {
@@ -144,7 +141,6 @@ pub extern "C" fn dqlitepy_session_cancel(session: dqlitepy_handle, number: u64)
 /// @param repeat_out receives 1 or 0
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
-/// @since 0.10.0
 ///
 /// # Safety
 /// `repeat_out` is NULL or writable.
@@ -176,7 +172,6 @@ pub unsafe extern "C" fn dqlitepy_session_may_repeat(
 /// @param size the number of bytes
 /// @note Does not block.
 /// @return as described for dqlitepy_queue_open
-/// @since 0.10.0
 ///
 /// # Safety
 /// `request` is NULL or has `size` readable bytes.
@@ -212,7 +207,6 @@ pub unsafe extern "C" fn dqlitepy_queue_session_request(
 /// @param uri as for dqlitepy_open
 /// @note Does not block.
 /// @return as described for dqlitepy_queue_open
-/// @since 0.10.0
 ///
 /// # Safety
 /// `uri` is NULL or a NUL-terminated string.
@@ -237,7 +231,6 @@ pub unsafe extern "C" fn dqlitepy_queue_session_open_uri(
 /// @param uri_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_NOMEM
-/// @since 0.10.0
 ///
 /// # Safety
 /// `uri` is NULL or a NUL-terminated string, and `uri_out` is NULL or writable.

@@ -15,10 +15,9 @@ use crate::ffi::{dqlitepy_handle, object, ret};
 /// @param session a session without a transaction, unread rows, temporary objects or a lease
 /// @param restriction DQLITEPY_RESTRICT_OWN_DATABASE or DQLITEPY_RESTRICT_READ_ONLY
 /// @note Blocks until the leader has confirmed the restriction, at most for the session's timeout.
-/// @return DQLITEPY_OK, DQLITEPY_MISUSE (the session is not as described, or the leader is too old), 1014 (the database of a
+/// @return DQLITEPY_OK, DQLITEPY_MISUSE (the session is not as described, or the leader runs go-dqlite), 1014 (the database of a
 ///   read-only session does not exist), 1023 (the leader does not offer its extensions to readers), or a code of
 ///   dqlitepy_session_open
-/// @since 0.6.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_session_restrict(session: dqlitepy_handle, restriction: c_int) -> c_int {
     guard_on(session, || {
@@ -41,7 +40,6 @@ pub extern "C" fn dqlitepy_session_restrict(session: dqlitepy_handle, restrictio
 /// @param msecs milliseconds, at most 16777215; 0 (default): no limit
 /// @note Waits for a running call of the session.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the session is not as described)
-/// @since 0.7.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_session_set_idle_lock_timeout(session: dqlitepy_handle, msecs: c_uint) -> c_int {
     guard_on(session, || {

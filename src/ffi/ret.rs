@@ -26,11 +26,11 @@ pub const DQLITEPY_STOPPED: c_int = 7;
 /// The operating system, the embedded dqlite or this library failed. The error message says which. No statement was applied,
 /// unless the message reports a bug in this library.
 pub const DQLITEPY_INTERNAL: c_int = 8;
-/// The deadline passed. Nothing was changed, and a retry is safe. Since 0.2.0.
+/// The deadline passed. Nothing was changed, and a retry is safe.
 pub const DQLITEPY_TIMEOUT: c_int = 100;
 /// The outcome is unknown, so check the data before you repeat the statement. If the leader is lost during a write, the library
 /// asks the next leader for the outcome. It returns this code only if no answer comes in time (docs/reference/errors.md). The
-/// error message says what ended the call. Since 0.2.0.
+/// error message says what ended the call.
 ///
 /// The code also reports two kinds of partial success:
 ///
@@ -40,105 +40,102 @@ pub const DQLITEPY_TIMEOUT: c_int = 100;
 /// If a COMMIT returns this code, every later call on the session returns it too, until you run ROLLBACK.
 pub const DQLITEPY_UNKNOWN: c_int = 101;
 /// The connection was lost. Either rows were being read at the time, or the library retried the statement and lost the connection
-/// each time. Nothing was changed, and a retry is safe. Since 0.2.0.
+/// each time. Nothing was changed, and a retry is safe.
 pub const DQLITEPY_RETRY: c_int = 102;
 /// The transaction was rolled back, and nothing of it was kept. Every later call on the session fails until you run ROLLBACK.
-/// Since 0.2.0.
 pub const DQLITEPY_TRANSACTION_LOST: c_int = 103;
-/// The call was interrupted or cancelled. Nothing was changed. Since 0.2.0.
+/// The call was interrupted or cancelled. Nothing was changed.
 pub const DQLITEPY_INTERRUPTED: c_int = 104;
 /// The queue holds as many requests as its capacity allows. Nothing was submitted: poll the queue, then submit again.
-/// Since 0.2.0.
 pub const DQLITEPY_FULL: c_int = 105;
 /// The connection was lost, and the session cannot restore some of the connection's state. This applies to temporary tables,
 /// attached databases, and PRAGMAs that are not plain settings. It also applies to the value of changes() if the statement needs
 /// that value (docs/reference/errors.md). The failed call had no effect. Only one call returns this code, and later calls run
-/// without the lost state. Recreate that state before you continue. Since 0.2.0.
+/// without the lost state. Recreate that state before you continue.
 pub const DQLITEPY_SETTINGS_LOST: c_int = 106;
 /// The node's local replica is too stale for the requested read mode, and DQLITEPY_READ_LOCAL_ONLY forbids asking the leader.
-/// Nothing was changed, and a retry is safe. Since 0.2.0.
+/// Nothing was changed, and a retry is safe.
 pub const DQLITEPY_STALE: c_int = 107;
 /// The session's lease was released or has a new holder, so the leader has refused the commit and rolled the transaction back. All
-/// commits fail until dqlitepy_session_set_lease is called again. Since 0.5.0.
+/// commits fail until dqlitepy_session_set_lease is called again.
 pub const DQLITEPY_LEASE_LOST: c_int = 108;
-/// A row is available. Since 0.2.0.
+/// A row is available.
 pub const DQLITEPY_ROW: c_int = 200;
-/// There are no more rows. Since 0.2.0.
+/// There are no more rows.
 pub const DQLITEPY_DONE: c_int = 201;
 /// All rows received so far have been read, but the query has more. Call dqlitepy_queue_rows_more to get them. Returned only for
-/// rows from a queue. Since 0.2.0.
+/// rows from a queue.
 pub const DQLITEPY_MORE: c_int = 202;
 /// SQLite refused the statement. The code is this constant plus SQLite's primary result code. For example, 1001 means a syntax
-/// error or a missing table, 1005 means "database is locked", and 1019 means a constraint violation. Since 0.2.0.
+/// error or a missing table, 1005 means "database is locked", and 1019 means a constraint violation.
 ///
 /// The failed statement was not applied. As in SQLite, OR FAIL and RAISE(FAIL) are exceptions: they keep the changes made before
 /// the error. If the SQL text has several statements, the earlier ones stay applied.
 pub const DQLITEPY_SQL: c_int = 1000;
 
-/// Type of a value: an integer. It is in the `integer` field of dqlitepy_value. Since 0.2.0.
+/// Type of a value: an integer. It is in the `integer` field of dqlitepy_value.
 pub const DQLITEPY_INTEGER: c_int = 1;
-/// Type of a value: a double. It is in the `real` field of dqlitepy_value. Since 0.2.0.
+/// Type of a value: a double. It is in the `real` field of dqlitepy_value.
 pub const DQLITEPY_FLOAT: c_int = 2;
 /// Type of a value: text. It is in the `data` and `size` fields of dqlitepy_value. The text is UTF-8 unless somebody stored other
-/// bytes. Since 0.2.0.
+/// bytes.
 pub const DQLITEPY_TEXT: c_int = 3;
-/// Type of a value: a blob, or text that contains a NUL. It is in the `data` and `size` fields of dqlitepy_value. Since 0.2.0.
+/// Type of a value: a blob, or text that contains a NUL. It is in the `data` and `size` fields of dqlitepy_value.
 pub const DQLITEPY_BLOB: c_int = 4;
-/// Type of a value: NULL. Since 0.2.0.
+/// Type of a value: NULL.
 pub const DQLITEPY_NULL: c_int = 5;
 /// Type of a value: an integer from a column declared DATETIME, DATE or TIMESTAMP. The `integer` field of dqlitepy_value holds it
-/// as seconds since 1970. Since 0.2.0.
+/// as seconds since 1970.
 pub const DQLITEPY_UNIXTIME: c_int = 9;
 /// Type of a value: text from a column declared DATETIME, DATE or TIMESTAMP. The `data` and `size` fields of dqlitepy_value hold
-/// the stored text unchanged. Since 0.2.0.
+/// the stored text unchanged.
 pub const DQLITEPY_ISO8601: c_int = 10;
 /// Type of a value: an integer from a column declared BOOLEAN. The `integer` field of dqlitepy_value holds the stored number
-/// unchanged. Since 0.2.0.
+/// unchanged.
 pub const DQLITEPY_BOOLEAN: c_int = 11;
 
-/// Transaction mode: takes locks only when they are needed. Since 0.2.0.
+/// Transaction mode: takes locks only when they are needed.
 pub const DQLITEPY_DEFERRED: c_int = 0;
-/// Transaction mode: takes the write lock at the start. Since 0.2.0.
+/// Transaction mode: takes the write lock at the start.
 pub const DQLITEPY_IMMEDIATE: c_int = 1;
-/// Transaction mode: the same as DQLITEPY_IMMEDIATE, because readers never wait for writers in dqlite. Since 0.2.0.
+/// Transaction mode: the same as DQLITEPY_IMMEDIATE, because readers never wait for writers in dqlite.
 pub const DQLITEPY_EXCLUSIVE: c_int = 2;
 
-/// Transaction mode: only reads, from one state of the database. Since 0.2.0.
+/// Transaction mode: only reads, from one state of the database.
 pub const DQLITEPY_READ_ONLY: c_int = 3;
-/// For dqlitepy_statement_set_begin: the statement begins no transaction. Since 0.6.0.
+/// For dqlitepy_statement_set_begin: the statement begins no transaction.
 pub const DQLITEPY_AUTOCOMMIT: c_int = -1;
 
-/// Read mode: the leader answers (default). Since 0.2.0.
+/// Read mode: the leader answers (default).
 pub const DQLITEPY_READ_LEADER: c_int = 0;
-/// Read mode: the node reads from its local replica. A read sees every write that was acknowledged before the read began. Since
-/// 0.2.0.
+/// Read mode: the node reads from its local replica. A read sees every write that was acknowledged before the read began.
 pub const DQLITEPY_READ_LINEARIZABLE: c_int = 1;
-/// Read mode: the node reads from its local replica. The data is no older than a maximum age that the caller sets. Since 0.2.0.
+/// Read mode: the node reads from its local replica. The data is no older than a maximum age that the caller sets.
 pub const DQLITEPY_READ_BOUNDED: c_int = 2;
 /// Flag for a read mode: never send a read to the leader. If the node's local replica cannot serve a read, the call returns
-/// DQLITEPY_STALE. Since 0.2.0.
+/// DQLITEPY_STALE.
 pub const DQLITEPY_READ_LOCAL_ONLY: c_int = 256;
 
 /// Foreign key mode: DROP TABLE keeps other tables' rows while the latest PRAGMA foreign_keys has said OFF (default).
-/// Until that PRAGMA is set, a DROP TABLE that would change them fails with DQLITEPY_SQL + 19. Since 0.6.0.
+/// Until that PRAGMA is set, a DROP TABLE that would change them fails with DQLITEPY_SQL + 19.
 pub const DQLITEPY_FOREIGN_KEYS_DEFAULT: c_int = 0;
-/// Foreign key mode: DROP TABLE keeps other tables' rows unless PRAGMA foreign_keys has switched them on. Since 0.6.0.
+/// Foreign key mode: DROP TABLE keeps other tables' rows unless PRAGMA foreign_keys has switched them on.
 pub const DQLITEPY_FOREIGN_KEYS_KEEP_ROWS: c_int = 1;
-/// Foreign key mode: all statements run without foreign keys. Since 0.6.0.
+/// Foreign key mode: all statements run without foreign keys.
 pub const DQLITEPY_FOREIGN_KEYS_OFF: c_int = 2;
 
-/// Restriction: SQL reaches nothing beyond the session's database. Since 0.6.0.
+/// Restriction: SQL reaches nothing beyond the session's database.
 pub const DQLITEPY_RESTRICT_OWN_DATABASE: c_int = 1;
-/// Restriction: as DQLITEPY_RESTRICT_OWN_DATABASE, and the session cannot write. Since 0.6.0.
+/// Restriction: as DQLITEPY_RESTRICT_OWN_DATABASE, and the session cannot write.
 pub const DQLITEPY_RESTRICT_READ_ONLY: c_int = 2;
 
-/// The usual limit for dqlitepy_session_set_replay: 1 MiB. Since 0.6.0.
+/// The usual limit for dqlitepy_session_set_replay: 1 MiB.
 pub const DQLITEPY_REPLAY_LIMIT: c_int = 1_048_576;
 const _: () = assert!(DQLITEPY_REPLAY_LIMIT as u64 == dqlitepy_session_rules::replay::DEFAULT_LIMIT);
 
-/// Metrics format: JSON. Since 0.2.0.
+/// Metrics format: JSON.
 pub const DQLITEPY_METRICS_JSON: c_int = 0;
-/// Metrics format: Prometheus' text format. Since 0.2.0.
+/// Metrics format: Prometheus' text format.
 pub const DQLITEPY_METRICS_PROMETHEUS: c_int = 1;
 
 /// Role of a member that votes and holds the databases.

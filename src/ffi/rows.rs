@@ -31,7 +31,6 @@ fn value<T>(handle: dqlitepy_handle, column: c_int, look: impl FnOnce(Value<'_>)
 /// @note Blocks until the row has arrived, for the session's timeout at most. Most rows are there already.
 /// @return DQLITEPY_ROW, DQLITEPY_DONE (no more rows; if the statement writes, its write is now final), DQLITEPY_NOTFOUND,
 ///   DQLITEPY_INVALID, DQLITEPY_MISUSE (another thread reads these rows), or as dqlitepy_session_exec
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_rows_step(rows: dqlitepy_handle) -> c_int {
     guard_code_on(rows, || self::rows(rows, ResultRows::step).map(in_code))
@@ -43,7 +42,6 @@ pub extern "C" fn dqlitepy_rows_step(rows: dqlitepy_handle) -> c_int {
 /// @param count_out receives the number
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND, DQLITEPY_INVALID or DQLITEPY_MISUSE (another thread reads these rows)
-/// @since 0.2.0
 ///
 /// # Safety
 /// `count_out` is NULL or writable.
@@ -67,7 +65,6 @@ pub unsafe extern "C" fn dqlitepy_rows_column_count(rows: dqlitepy_handle, count
 /// @param name_out receives a NUL-terminated string that is valid until the rows are closed and must not be freed
 /// @note Does not block.
 /// @return as dqlitepy_rows_column_count
-/// @since 0.2.0
 ///
 /// # Safety
 /// `name_out` is NULL or writable.
@@ -98,7 +95,6 @@ pub unsafe extern "C" fn dqlitepy_rows_column_name(
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND, DQLITEPY_INVALID (no such column) or DQLITEPY_MISUSE (there is no row, or
 ///   another thread reads these rows)
-/// @since 0.2.0
 ///
 /// # Safety
 /// `type_out` is NULL or writable.
@@ -125,7 +121,6 @@ pub unsafe extern "C" fn dqlitepy_rows_column_type(
 /// @param value_out receives the value; 0 for NULL
 /// @note Does not block.
 /// @return as dqlitepy_rows_column_type; DQLITEPY_INVALID also for a value of another type
-/// @since 0.2.0
 ///
 /// # Safety
 /// `value_out` is NULL or writable.
@@ -157,7 +152,6 @@ pub unsafe extern "C" fn dqlitepy_rows_column_int64(
 /// @param value_out receives the value; 0 for NULL
 /// @note Does not block.
 /// @return as dqlitepy_rows_column_type; DQLITEPY_INVALID also for a value of another type
-/// @since 0.2.0
 ///
 /// # Safety
 /// `value_out` is NULL or writable.
@@ -191,7 +185,6 @@ pub unsafe extern "C" fn dqlitepy_rows_column_double(
 /// @param size_out receives the number of bytes
 /// @note Does not block.
 /// @return as dqlitepy_rows_column_type; DQLITEPY_INVALID also for a value of another type
-/// @since 0.2.0
 ///
 /// # Safety
 /// The pointers are NULL or writable.
@@ -214,7 +207,6 @@ pub unsafe extern "C" fn dqlitepy_rows_column_text(
 /// @param size_out receives the number of bytes
 /// @note Does not block.
 /// @return as dqlitepy_rows_column_text
-/// @since 0.2.0
 ///
 /// # Safety
 /// The pointers are NULL or writable.
@@ -264,7 +256,6 @@ unsafe fn bytes(
 /// @param count the number of columns
 /// @note Does not block.
 /// @return as dqlitepy_rows_column_type; DQLITEPY_INVALID also if `count` is not the number of columns
-/// @since 0.2.0
 ///
 /// # Safety
 /// `values` points to `count` writable places, or is NULL.
@@ -295,7 +286,6 @@ pub unsafe extern "C" fn dqlitepy_rows_row(rows: dqlitepy_handle, values: *mut d
 /// @param rows_out receives how many rows were written
 /// @note Blocks as dqlitepy_rows_step, and only if no row has arrived.
 /// @return as dqlitepy_rows_step: DQLITEPY_ROW with one row or more, DQLITEPY_DONE with none
-/// @since 0.2.0
 ///
 /// # Safety
 /// `values` is NULL or a writable array whose length is `max_rows` times the number of columns. `rows_out` is NULL or writable.
@@ -335,7 +325,6 @@ pub unsafe extern "C" fn dqlitepy_rows_fetch(
 /// @param rows the rows
 /// @note Blocks for the session's timeout at most, also with the rows of a queue.
 /// @return DQLITEPY_OK, or an error of dqlitepy_rows_step
-/// @since 0.5.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_rows_buffer(rows: dqlitepy_handle) -> c_int {
     guard_on(rows, || self::rows(rows, ResultRows::buffer))
@@ -351,7 +340,6 @@ pub extern "C" fn dqlitepy_rows_buffer(rows: dqlitepy_handle) -> c_int {
 /// @note Blocks for the session's timeout at most.
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID. If the statement writes or a transaction is open, the codes of
 ///   dqlitepy_session_exec are possible too
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_rows_close(rows: dqlitepy_handle) -> c_int {
     guard_release(rows, || {

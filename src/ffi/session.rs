@@ -28,7 +28,6 @@ use crate::tls;
 /// @note Blocks until the leader has answered, for the node's timeout at most. The session uses the same timeout.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_MISUSE (the node does not run), DQLITEPY_NOLEADER,
 ///   DQLITEPY_SHUTDOWN, DQLITEPY_STOPPED, DQLITEPY_TIMEOUT, DQLITEPY_RETRY or DQLITEPY_INTERNAL
-/// @since 0.2.0
 ///
 /// # Safety
 /// `db_name` is NULL or a NUL-terminated string, `session_out` is NULL or writable.
@@ -58,7 +57,6 @@ pub unsafe extern "C" fn dqlitepy_session_open(
 /// @param session_out receives the session, which the caller closes with dqlitepy_session_close; 0 on failure
 /// @note Blocks until the leader has answered, 30 s at most (dqlitepy_set_default_timeout).
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT, DQLITEPY_RETRY or DQLITEPY_INTERNAL
-/// @since 0.2.0
 ///
 /// # Safety
 /// The strings are NULL or NUL-terminated, `session_out` is NULL or writable.
@@ -98,7 +96,6 @@ pub unsafe extern "C" fn dqlitepy_session_open_addresses(
 /// @param session the session
 /// @note Blocks until the interrupted calls have returned, except in a callback of such a call.
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID (not a session)
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_session_close(session: dqlitepy_handle) -> c_int {
     guard_release(session, || {
@@ -127,7 +124,6 @@ pub extern "C" fn dqlitepy_session_close(session: dqlitepy_handle) -> c_int {
 /// @return DQLITEPY_OK, DQLITEPY_SQL + SQLite's primary code, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_MISUSE (too
 ///   many rows of this session are unread), DQLITEPY_NOLEADER, DQLITEPY_SHUTDOWN, DQLITEPY_TIMEOUT, DQLITEPY_UNKNOWN,
 ///   DQLITEPY_RETRY, DQLITEPY_TRANSACTION_LOST, DQLITEPY_SETTINGS_LOST, DQLITEPY_INTERRUPTED or DQLITEPY_INTERNAL
-/// @since 0.2.0
 ///
 /// # Safety
 /// `sql` is NULL or as described above, the other pointers are NULL or writable.
@@ -158,7 +154,7 @@ pub unsafe extern "C" fn dqlitepy_session_exec(
 /// Executes one SQL statement and returns its rows.
 ///
 /// The first rows have arrived when the function returns. A write is final once its rows have been read up to DQLITEPY_DONE or
-/// closed without an error. Since 0.7.0, another statement on the session first receives the remaining rows into memory. It does
+/// closed without an error. Another statement on the session first receives the remaining rows into memory. It does
 /// not run if they end with an error, which it returns, or exceed 64 MiB, which gives DQLITEPY_MISUSE. Calls that run no statement
 /// return DQLITEPY_MISUSE while more rows are to come. A ROLLBACK runs even after an error among the rows. If they are too many or
 /// too late, it closes the connection: they end with SQLITE_ABORT_ROLLBACK, and ROLLBACK TO loses the whole transaction.
@@ -170,7 +166,6 @@ pub unsafe extern "C" fn dqlitepy_session_exec(
 /// @param rows_out receives the rows, which the caller closes with dqlitepy_rows_close; 0 on failure
 /// @note Blocks as dqlitepy_session_exec.
 /// @return as dqlitepy_session_exec
-/// @since 0.2.0
 ///
 /// # Safety
 /// `sql` is NULL or as described above, `rows_out` is NULL or writable.
@@ -206,7 +201,6 @@ pub unsafe extern "C" fn dqlitepy_session_query(
 /// @param tail_out receives how many bytes belong to this statement, so that the next one can be prepared; may be NULL
 /// @note Blocks until the leader has answered, for the session's timeout at most.
 /// @return as dqlitepy_session_exec, never DQLITEPY_UNKNOWN
-/// @since 0.2.0
 ///
 /// # Safety
 /// `sql` is NULL or as described above, the other pointers are NULL or writable.
@@ -253,7 +247,6 @@ pub unsafe extern "C" fn dqlitepy_session_prepare(
 /// @param mode DQLITEPY_DEFERRED, DQLITEPY_IMMEDIATE, DQLITEPY_EXCLUSIVE or DQLITEPY_READ_ONLY
 /// @note Blocks as dqlitepy_session_exec.
 /// @return as dqlitepy_session_exec
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_session_begin(session: dqlitepy_handle, mode: c_int) -> c_int {
     guard_on(session, || {
@@ -282,7 +275,6 @@ pub(super) fn transaction_mode(mode: c_int) -> Result<Mode> {
 ///   dqlitepy_session_rollback, and check whether the transaction was applied before you repeat it. Any other code: the
 ///   transaction was not applied. After DQLITEPY_TRANSACTION_LOST, call dqlitepy_session_rollback. After DQLITEPY_SQL + 5
 ///   (SQLITE_BUSY), commit again or roll back
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_session_commit(session: dqlitepy_handle) -> c_int {
     guard_on(session, || object::<SharedSession>(session)?.commit())
@@ -293,7 +285,6 @@ pub extern "C" fn dqlitepy_session_commit(session: dqlitepy_handle) -> c_int {
 /// @param session the session
 /// @note Blocks as dqlitepy_session_exec.
 /// @return as dqlitepy_session_exec; DQLITEPY_SQL + 1 without a transaction
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_session_rollback(session: dqlitepy_handle) -> c_int {
     guard_always_on(session, || object::<SharedSession>(session)?.rollback())
@@ -305,7 +296,6 @@ pub extern "C" fn dqlitepy_session_rollback(session: dqlitepy_handle) -> c_int {
 /// @param name NUL-terminated UTF-8 of any content; it needs no quotes
 /// @note Blocks as dqlitepy_session_exec.
 /// @return as dqlitepy_session_exec
-/// @since 0.2.0
 ///
 /// # Safety
 /// `name` is NULL or a NUL-terminated string.
@@ -325,7 +315,6 @@ pub unsafe extern "C" fn dqlitepy_session_savepoint(session: dqlitepy_handle, na
 /// @param name as for dqlitepy_session_savepoint
 /// @note Blocks as dqlitepy_session_exec.
 /// @return as dqlitepy_session_exec, or as dqlitepy_session_commit if it commits
-/// @since 0.2.0
 ///
 /// # Safety
 /// `name` is NULL or a NUL-terminated string.
@@ -344,7 +333,6 @@ pub unsafe extern "C" fn dqlitepy_session_release(session: dqlitepy_handle, name
 /// @param name as for dqlitepy_session_savepoint
 /// @note Blocks as dqlitepy_session_exec.
 /// @return as dqlitepy_session_exec
-/// @since 0.2.0
 ///
 /// # Safety
 /// `name` is NULL or a NUL-terminated string.
@@ -364,7 +352,6 @@ pub unsafe extern "C" fn dqlitepy_session_rollback_to(session: dqlitepy_handle, 
 /// @param inside_out receives 1 or 0
 /// @note Does not block, even during a call of another thread.
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
-/// @since 0.2.0
 ///
 /// # Safety
 /// `inside_out` is NULL or writable.
@@ -389,7 +376,6 @@ pub unsafe extern "C" fn dqlitepy_session_in_transaction(session: dqlitepy_handl
 /// @param session the session
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_session_interrupt(session: dqlitepy_handle) -> c_int {
     guard_always_on(session, || object::<SharedSession>(session)?.interrupt())
@@ -401,7 +387,6 @@ pub extern "C" fn dqlitepy_session_interrupt(session: dqlitepy_handle) -> c_int 
 /// @param msecs milliseconds; 0: the value of dqlitepy_set_default_timeout (default: 30000)
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_session_set_timeout(session: dqlitepy_handle, msecs: c_uint) -> c_int {
     guard_always_on(session, || object::<SharedSession>(session)?.set_timeout(msecs))
@@ -418,7 +403,6 @@ pub extern "C" fn dqlitepy_session_set_timeout(session: dqlitepy_handle, msecs: 
 /// @param msecs milliseconds (default: 10000); 0: one attempt
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_session_set_busy_timeout(session: dqlitepy_handle, msecs: c_uint) -> c_int {
     guard_always_on(session, || {
@@ -446,7 +430,6 @@ pub extern "C" fn dqlitepy_session_set_busy_timeout(session: dqlitepy_handle, ms
 ///   ignored
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_NOTFOUND
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_session_set_read_mode(session: dqlitepy_handle, mode: c_int, max_age_ms: c_uint) -> c_int {
     guard_always_on(session, || {
@@ -476,7 +459,6 @@ pub extern "C" fn dqlitepy_session_set_read_mode(session: dqlitepy_handle, mode:
 /// @note Blocks until the database changes. When the session's timeout expires, the call asks the leader for the version, as
 ///   dqlitepy_session_database_version does. dqlitepy_queue_session_await_change does not block.
 /// @return DQLITEPY_OK, DQLITEPY_TIMEOUT (no change), DQLITEPY_INTERRUPTED, or as dqlitepy_session_database_version
-/// @since 0.2.0
 ///
 /// # Safety
 /// `version_out` is NULL or writable.
@@ -505,7 +487,6 @@ pub unsafe extern "C" fn dqlitepy_session_await_change(
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_SHUTDOWN or DQLITEPY_STOPPED. DQLITEPY_NOLEADER if no
 ///   leader confirms the version, or if the node has not caught up. DQLITEPY_MISUSE if the session is closed, or if the call
 ///   would have to ask a leader that runs go-dqlite
-/// @since 0.2.0
 ///
 /// # Safety
 /// `version_out` is NULL or writable.
@@ -538,7 +519,6 @@ pub unsafe extern "C" fn dqlitepy_session_database_version(session: dqlitepy_han
 /// @param bytes the limit, for the rows as the protocol encodes them; 0 (default): none
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_session_set_max_result(session: dqlitepy_handle, bytes: u64) -> c_int {
     guard_always_on(session, || object::<SharedSession>(session)?.set_max_result(bytes))
@@ -553,7 +533,6 @@ pub extern "C" fn dqlitepy_session_set_max_result(session: dqlitepy_handle, byte
 /// @param deferred not 0: allow it; 0 (default): always check the text
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
-/// @since 0.4.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_session_set_deferred_prepare(session: dqlitepy_handle, deferred: c_int) -> c_int {
     guard_always_on(session, || {
@@ -576,7 +555,6 @@ pub extern "C" fn dqlitepy_session_set_deferred_prepare(session: dqlitepy_handle
 /// @param mode DQLITEPY_FOREIGN_KEYS_DEFAULT, DQLITEPY_FOREIGN_KEYS_KEEP_ROWS or DQLITEPY_FOREIGN_KEYS_OFF
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
-/// @since 0.6.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_session_set_foreign_keys(session: dqlitepy_handle, mode: c_int) -> c_int {
     guard_always_on(session, || {
@@ -593,7 +571,7 @@ pub extern "C" fn dqlitepy_session_set_foreign_keys(session: dqlitepy_handle, mo
 ///
 /// The session records a transaction's statements, their values and a hash of their results. If the leader is lost and the
 /// transaction is known not to be committed, the session runs it again on the next leader. If every result is the same, the call
-/// continues. Otherwise it returns DQLITEPY_TRANSACTION_LOST. Since 0.7.0, the session also avoids SQLITE_BUSY_SNAPSHOT if the
+/// continues. Otherwise it returns DQLITEPY_TRANSACTION_LOST. The session also avoids SQLITE_BUSY_SNAPSHOT if the
 /// transaction's reads are unchanged. A transaction that had the write lock continues only if nobody has committed since.
 /// See docs/using/replay.md.
 ///
@@ -603,7 +581,6 @@ pub extern "C" fn dqlitepy_session_set_foreign_keys(session: dqlitepy_handle, mo
 /// @note Blocks only while another thread uses the session.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_TIMEOUT or DQLITEPY_MISUSE (the session has a transaction or
 ///   unread rows)
-/// @since 0.6.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_session_set_replay(session: dqlitepy_handle, max_bytes: u64) -> c_int {
     guard_on(session, || object::<SharedSession>(session)?.set_replay(max_bytes))
@@ -615,7 +592,6 @@ pub extern "C" fn dqlitepy_session_set_replay(session: dqlitepy_handle, max_byte
 /// @param address_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
 /// @note Blocks as dqlitepy_session_open.
 /// @return as dqlitepy_session_open
-/// @since 0.2.0
 ///
 /// # Safety
 /// `address_out` is NULL or writable.
@@ -640,7 +616,6 @@ pub unsafe extern "C" fn dqlitepy_session_leader(session: dqlitepy_handle, addre
 /// @note Does not block.
 /// @return a copy, which the caller frees with dqlitepy_free; NULL if no call has failed yet or the handle is not a
 ///   session
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_session_last_error(session: dqlitepy_handle) -> *mut c_char {
     guard_value(std::ptr::null_mut(), || {
@@ -659,7 +634,6 @@ pub extern "C" fn dqlitepy_session_last_error(session: dqlitepy_handle) -> *mut 
 /// @note Does not block.
 /// @return the code; DQLITEPY_OK if no call has failed yet; DQLITEPY_NOTFOUND or DQLITEPY_INVALID if the handle is not a
 ///   session
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_session_error_code(session: dqlitepy_handle) -> c_int {
     guard_code(|| {
@@ -675,7 +649,6 @@ pub extern "C" fn dqlitepy_session_error_code(session: dqlitepy_handle) -> c_int
 /// @param session the session
 /// @note Does not block.
 /// @return the code; 0 if the error did not come from SQLite, no call has failed yet, or the handle is not a session
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_session_sqlite_code(session: dqlitepy_handle) -> c_int {
     guard_value(0, || {

@@ -27,7 +27,6 @@ use crate::render::Tree;
 /// @note Blocks until the members have answered, for the client's timeout at most. Each follower has 3 s to answer.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID (also: not a member's certificate), DQLITEPY_NOTFOUND (handle), DQLITEPY_NOLEADER,
 ///   DQLITEPY_TIMEOUT, DQLITEPY_RETRY, DQLITEPY_INTERRUPTED or DQLITEPY_INTERNAL
-/// @since 0.3.0
 ///
 /// # Safety
 /// `json_out` is NULL or writable.
@@ -63,7 +62,6 @@ pub unsafe extern "C" fn dqlitepy_client_sessions(handle: dqlitepy_handle, json_
 /// @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
 /// @note Blocks until the members have answered, for the client's timeout at most. Each follower has 3 s to answer.
 /// @return as dqlitepy_client_sessions
-/// @since 0.10.0
 ///
 /// # Safety
 /// `json_out` is NULL or writable.
@@ -116,7 +114,6 @@ fn statement_tree(((subject, text), totals): ((Subject, &str), Totals)) -> Tree 
 /// @param json_out receives a string, which the caller frees with dqlitepy_free; NULL on failure
 /// @note Blocks until the member has answered, for the client's timeout at most.
 /// @return DQLITEPY_MISUSE if the member runs go-dqlite; otherwise as dqlitepy_client_status
-/// @since 0.10.0
 ///
 /// # Safety
 /// `address` is NULL or a NUL-terminated string, `json_out` is NULL or writable.
@@ -182,7 +179,6 @@ fn session_tree(member: &str, session: &SessionInfo) -> Tree {
 /// @note Blocks until the member has answered, for the client's timeout at most. A running statement may end a moment later.
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND (handle or session), DQLITEPY_UNKNOWN (the answer was lost), DQLITEPY_MISUSE (several
 ///   members have a session with this id), or a code of dqlitepy_client_sessions
-/// @since 0.3.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_client_end_session(handle: dqlitepy_handle, session_id: c_ulonglong) -> c_int {
     guard_on(handle, || {
@@ -199,7 +195,6 @@ pub extern "C" fn dqlitepy_client_end_session(handle: dqlitepy_handle, session_i
 /// @param session_id an id from dqlitepy_client_sessions
 /// @note Blocks until the member has answered, for the client's timeout at most. The statement may end a moment later.
 /// @return DQLITEPY_MISUSE if the session runs no statement; otherwise as dqlitepy_client_end_session
-/// @since 0.3.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_client_cancel_statement(handle: dqlitepy_handle, session_id: c_ulonglong) -> c_int {
     guard_on(handle, || {
@@ -219,7 +214,6 @@ pub extern "C" fn dqlitepy_client_cancel_statement(handle: dqlitepy_handle, sess
 /// @param msecs milliseconds; 0 (default): transactions may stay idle for any time
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
-/// @since 0.3.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_idle_transaction_timeout(handle: dqlitepy_handle, msecs: c_uint) -> c_int {
     configure(handle, |config| {
@@ -238,7 +232,6 @@ pub extern "C" fn dqlitepy_node_set_idle_transaction_timeout(handle: dqlitepy_ha
 /// @param msecs milliseconds; 0 (default): no statement is logged
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
-/// @since 0.3.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_slow_statement_threshold(handle: dqlitepy_handle, msecs: c_uint) -> c_int {
     configure(handle, |config| config.set("slow_statement_ms", &msecs.to_string()))

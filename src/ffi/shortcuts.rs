@@ -11,14 +11,13 @@ use crate::ffi::{args, dqlitepy_handle, dqlitepy_value, object, ret, rows_handle
 /// Runs the statements of a transaction for dqlitepy_session_run_transaction, on the caller's thread.
 ///
 /// It must close its rows and return. It must not commit, and must have no other effects that may not happen twice.
-/// Since 0.9.0, it may skip a failed statement: if that has ended the transaction, as with ON CONFLICT ROLLBACK, all later ones and
+/// It may skip a failed statement: if that has ended the transaction, as with ON CONFLICT ROLLBACK, all later ones and
 /// the commit fail with DQLITEPY_TRANSACTION_LOST. Its own COMMIT fails with DQLITEPY_MISUSE.
 /// If it returns a failure although no call has failed, the last error is SQLITE_ABORT.
 ///
 /// @param data the pointer that was given with the callback
 /// @param session the session
 /// @return DQLITEPY_OK to commit. To roll back: the code of the call that has failed, or a negative number of your own
-/// @since 0.7.0
 pub type dqlitepy_transaction_callback =
     Option<unsafe extern "C" fn(data: *mut c_void, session: dqlitepy_handle) -> c_int>;
 
@@ -33,7 +32,6 @@ pub type dqlitepy_transaction_callback =
 /// @param rows_affected_out as for dqlitepy_session_exec; may be NULL
 /// @note Blocks as dqlitepy_session_exec.
 /// @return as dqlitepy_session_exec
-/// @since 0.7.0
 ///
 /// # Safety
 /// As for dqlitepy_queue_session_exec; the outputs are NULL or writable.
@@ -77,7 +75,6 @@ pub unsafe extern "C" fn dqlitepy_session_exec_values(
 /// @param rows_out receives the rows, which the caller closes with dqlitepy_rows_close; 0 on failure
 /// @note Blocks as dqlitepy_session_exec.
 /// @return as dqlitepy_session_exec
-/// @since 0.7.0
 ///
 /// # Safety
 /// As for dqlitepy_queue_session_exec; `rows_out` is NULL or writable.
@@ -122,7 +119,6 @@ pub unsafe extern "C" fn dqlitepy_session_query_values(
 /// @return DQLITEPY_OK: committed once. DQLITEPY_UNKNOWN: perhaps committed. DQLITEPY_MISUSE: a transaction was open already, or
 ///   the callback has left too many unread rows, so it was rolled back. DQLITEPY_TIMEOUT: also if other threads have kept the
 ///   session. Otherwise the callback's result, or as dqlitepy_session_exec
-/// @since 0.7.0
 ///
 /// # Safety
 /// `callback` is NULL or safe to call with `data` until this returns.
@@ -143,7 +139,6 @@ pub unsafe extern "C" fn dqlitepy_session_run_transaction(
 /// @param data is passed to the callback; may be NULL
 /// @note Blocks as dqlitepy_session_run_transaction.
 /// @return as dqlitepy_session_run_transaction
-/// @since 0.9.0
 ///
 /// # Safety
 /// As for dqlitepy_session_run_transaction.

@@ -26,7 +26,6 @@ fn bind(handle: dqlitepy_handle, index: c_int, value: Value<'_>) -> Result<()> {
 /// @param count_out receives the number
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
-/// @since 0.2.0
 ///
 /// # Safety
 /// `count_out` is NULL or writable.
@@ -53,7 +52,6 @@ pub unsafe extern "C" fn dqlitepy_statement_parameter_count(
 /// @param index_out receives the index; 0 on failure
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND (statement or name) or DQLITEPY_INVALID
-/// @since 0.2.0
 ///
 /// # Safety
 /// `name` is NULL or a NUL-terminated string, `index_out` is NULL or writable.
@@ -84,7 +82,6 @@ pub unsafe extern "C" fn dqlitepy_statement_parameter_index(
 ///   parameter
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID (no such index)
-/// @since 0.2.0
 ///
 /// # Safety
 /// `name_out` is NULL or writable.
@@ -117,7 +114,6 @@ pub unsafe extern "C" fn dqlitepy_statement_parameter_name(
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND, DQLITEPY_INVALID (no such index) or DQLITEPY_MISUSE (another thread uses the
 ///   statement)
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_statement_bind_null(statement: dqlitepy_handle, index: c_int) -> c_int {
     guard_on(statement, || bind(statement, index, Value::Null))
@@ -130,7 +126,6 @@ pub extern "C" fn dqlitepy_statement_bind_null(statement: dqlitepy_handle, index
 /// @param value the integer
 /// @note Does not block.
 /// @return as dqlitepy_statement_bind_null
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_statement_bind_int64(statement: dqlitepy_handle, index: c_int, value: i64) -> c_int {
     guard_on(statement, || bind(statement, index, Value::Integer(value)))
@@ -143,7 +138,6 @@ pub extern "C" fn dqlitepy_statement_bind_int64(statement: dqlitepy_handle, inde
 /// @param value the double
 /// @note Does not block.
 /// @return as dqlitepy_statement_bind_null
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_statement_bind_double(statement: dqlitepy_handle, index: c_int, value: c_double) -> c_int {
     guard_on(statement, || bind(statement, index, Value::Real(value)))
@@ -156,7 +150,6 @@ pub extern "C" fn dqlitepy_statement_bind_double(statement: dqlitepy_handle, ind
 /// @param value 0 for false, any other value for true
 /// @note Does not block.
 /// @return as dqlitepy_statement_bind_null
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_statement_bind_bool(statement: dqlitepy_handle, index: c_int, value: c_int) -> c_int {
     guard_on(statement, || {
@@ -172,7 +165,6 @@ pub extern "C" fn dqlitepy_statement_bind_bool(statement: dqlitepy_handle, index
 /// @param size bytes of `text`; negative: `text` ends with a NUL
 /// @note Does not block.
 /// @return as dqlitepy_statement_bind_null; DQLITEPY_SQL + 18 for more than 1000000000 bytes
-/// @since 0.2.0
 ///
 /// # Safety
 /// `text` is as described above, or NULL with a size of 0.
@@ -202,7 +194,6 @@ pub unsafe extern "C" fn dqlitepy_statement_bind_text(
 /// @param size the number of bytes
 /// @note Does not block.
 /// @return as dqlitepy_statement_bind_null; DQLITEPY_SQL + 18 for more than 1000000000 bytes
-/// @since 0.2.0
 ///
 /// # Safety
 /// `data` points to `size` readable bytes, or is NULL with a size of 0.
@@ -229,7 +220,6 @@ pub unsafe extern "C" fn dqlitepy_statement_bind_blob(
 /// @param nanoseconds nanoseconds to add to `seconds`
 /// @note Does not block.
 /// @return as dqlitepy_statement_bind_null; DQLITEPY_INVALID also for a year outside that range
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_statement_bind_time(
     statement: dqlitepy_handle,
@@ -252,7 +242,6 @@ pub extern "C" fn dqlitepy_statement_bind_time(
 /// @param count the number of parameters of the statement
 /// @note Does not block.
 /// @return as the functions that bind one value; DQLITEPY_INVALID also if `count` is not the number of parameters
-/// @since 0.2.0
 ///
 /// # Safety
 /// `values` points to `count` values, each with `size` readable bytes at `data` if its type has bytes.
@@ -278,7 +267,6 @@ pub unsafe extern "C" fn dqlitepy_statement_bind_values(
 /// @param statement the statement
 /// @note Does not block.
 /// @return as dqlitepy_statement_bind_null
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_statement_clear_bindings(statement: dqlitepy_handle) -> c_int {
     guard_always_on(statement, || {
@@ -292,7 +280,6 @@ pub extern "C" fn dqlitepy_statement_clear_bindings(statement: dqlitepy_handle) 
 /// @param statement the statement
 /// @note Does not block.
 /// @return as dqlitepy_statement_bind_null
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_statement_reset(statement: dqlitepy_handle) -> c_int {
     guard_always_on(statement, || self::statement(statement, PreparedStatement::reset))
@@ -303,7 +290,6 @@ pub extern "C" fn dqlitepy_statement_reset(statement: dqlitepy_handle) -> c_int 
 /// @param statement the statement, whose handle is invalid afterwards
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_statement_finalize(statement: dqlitepy_handle) -> c_int {
     guard_release(statement, || handle::remove::<PreparedStatement>(statement).map(drop))
@@ -319,7 +305,6 @@ pub extern "C" fn dqlitepy_statement_finalize(statement: dqlitepy_handle) -> c_i
 /// @param mode DQLITEPY_DEFERRED, DQLITEPY_IMMEDIATE, DQLITEPY_EXCLUSIVE, or DQLITEPY_AUTOCOMMIT (default)
 /// @note Does not block.
 /// @return as dqlitepy_statement_bind_null
-/// @since 0.6.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_statement_set_begin(statement: dqlitepy_handle, mode: c_int) -> c_int {
     guard_always_on(statement, || {
@@ -339,7 +324,6 @@ pub extern "C" fn dqlitepy_statement_set_begin(statement: dqlitepy_handle, mode:
 /// @note Blocks as dqlitepy_session_exec.
 /// @return as dqlitepy_session_exec. Also DQLITEPY_MISUSE if the statement's session is closed, or if another thread is using the
 ///   statement
-/// @since 0.2.0
 ///
 /// # Safety
 /// The pointers are NULL or writable.
@@ -365,7 +349,6 @@ pub unsafe extern "C" fn dqlitepy_statement_exec(
 /// @param rows_out receives the rows, which the caller closes with dqlitepy_rows_close; 0 on failure
 /// @note Blocks as dqlitepy_session_exec.
 /// @return as dqlitepy_statement_exec
-/// @since 0.2.0
 ///
 /// # Safety
 /// `rows_out` is NULL or writable.
@@ -386,7 +369,6 @@ pub unsafe extern "C" fn dqlitepy_statement_query(statement: dqlitepy_handle, ro
 /// @param statement the statement
 /// @note Does not block.
 /// @return as dqlitepy_statement_bind_null
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_statement_add_batch(statement: dqlitepy_handle) -> c_int {
     guard_on(statement, || self::statement(statement, PreparedStatement::add_batch))
@@ -402,7 +384,6 @@ pub extern "C" fn dqlitepy_statement_add_batch(statement: dqlitepy_handle) -> c_
 /// @param rows_affected_out receives the number of changed rows of all sets, 0 on failure; may be NULL
 /// @note Blocks as dqlitepy_session_exec.
 /// @return as dqlitepy_statement_exec; DQLITEPY_MISUSE also for a statement that only reads
-/// @since 0.2.0
 ///
 /// # Safety
 /// `rows_affected_out` is NULL or writable.

@@ -20,60 +20,60 @@ use crate::render::Tree;
 /// The object also has `cluster_id`; `tls`, which is "off", "optional" (the node accepts connections without TLS, too) or
 /// "required"; and `certificate_expiry` in seconds since 1970. Each is null if the node does not report it.
 ///
-/// Since 0.4, `leader_priority` is "normal", "preferred" or "urgent" (see `dqlitepy_node_set_leader_priority`), or null likewise.
+/// `leader_priority` is "normal", "preferred" or "urgent" (see `dqlitepy_node_set_leader_priority`), or null likewise.
 ///
-/// Since 0.5, `extensions` lists the node's native SQLite extensions, such as `[{"name": "vec0", "checksum": "..."}]`. The checksum
+/// `extensions` lists the node's native SQLite extensions, such as `[{"name": "vec0", "checksum": "..."}]`. The checksum
 /// is that of the file, and null for a linked extension.
 ///
-/// Since 0.3, each database also has a `version`, which is a Raft log index. The node has applied no change to the database after
+/// Each database also has a `version`, which is a Raft log index. The node has applied no change to the database after
 /// that index.
 ///
-/// Since 0.3, `recovered_from` lists the ids of the clusters that the node's cluster was recovered from, newest first.
-/// Since 0.8.0, `recovered_at` has the last log index that it got from each of them, or null where the node does not know that.
+/// `recovered_from` lists the ids of the clusters that the node's cluster was recovered from, newest first.
+/// `recovered_at` has the last log index that it got from each of them, or null where the node does not know that.
 ///
-/// Since 0.3, `doubt` shows whether the node refuses to vote because it may have lost acknowledged writes. Normally the field is
+/// `doubt` shows whether the node refuses to vote because it may have lost acknowledged writes. Normally the field is
 /// null. Otherwise it is an object such as `{"reason": "...", "waits_for": "answers", "members": ["10.0.0.1:9001"]}`. If
 /// `waits_for` is "answers", the node waits for a reply from all of `members`. If it is "entries", the node waits for log entries
 /// from any one of them.
 ///
-/// Since 0.3, each database has a `checksum`, a string of 16 hexadecimal digits, and `storage` describes the node's pages. Both
+/// Each database has a `checksum`, a string of 16 hexadecimal digits, and `storage` describes the node's pages. Both
 /// are null if the node runs go-dqlite. `storage` has these members:
 ///
 /// - `mode`: "memory" or "file".
-/// - `packed_log`: true if the node's log is packed. Since 0.8.0.
-/// - `lost_entries`: true if the node has found, since its start, that no voter has the entries of its damaged log. Since 0.8.0.
+/// - `packed_log`: true if the node's log is packed.
+/// - `lost_entries`: true if the node has found, since its start, that no voter has the entries of its damaged log.
 /// - `changed_index`: the index of the last log entry that changed a database.
 /// - `checksum`: the checksum of all databases after that entry. It is the same on all healthy members.
 /// - `differs`: true if the node has found a member with another checksum.
 /// - `repairing`: true while the node does not serve because its databases are being replaced.
-/// - `disk`: "ok", "full", "failing" (a file cannot be written) or "missing" (the file `pages` was deleted). Since 0.4.
+/// - `disk`: "ok", "full", "failing" (a file cannot be written) or "missing" (the file `pages` was deleted).
 /// - `folder_backups`: how backups have lately read the databases of `dqlitepy run` from the node: "none", "together" (at one
-///   moment), "separate" or "unknown". Since 0.6.0.
+///   moment), "separate" or "unknown".
 /// - `unrepaired_pages`: the number of pages that are damaged now.
 /// - `damaged_pages`, `repaired_pages` and `mismatches`: counts since the node's start.
 ///
-/// Since 0.5.0, `secret_ids` lists the id of the TLS secret that the node uses, and then that of another one that it accepts.
+/// `secret_ids` lists the id of the TLS secret that the node uses, and then that of another one that it accepts.
 /// `client_certificate` is null, or has the `name` and the `expiry` of the first to expire among its clients' certificates.
 ///
-/// Since 0.4, `leases` is true if the node can serve `dqlitepy run --one-instance`.
-/// Since 0.5.0, `ordered_files` is true if the node's release knows format 2 of `dqlitepy run --files`.
+/// `leases` is true if the node can serve `dqlitepy run --one-instance`.
+/// `ordered_files` is true if it can serve `dqlitepy run --files`. Both are true for each compatible release of this library.
 ///
-/// Since 0.6.0, `unreached_voter` is null, or the id of a voter to which this voter has no working connection.
+/// `unreached_voter` is null, or the id of a voter to which this voter has no working connection.
 /// `note` is null, or the text of `dqlitepy_node_set_note`.
 ///
-/// Since 0.9.0, `awaits_hosts` is true while a node that has run alone waits for the hosts before it in its list.
+/// `awaits_hosts` is true while a node that has run alone waits for the hosts before it in its list.
 ///
-/// Since 0.10.0, `incompatible` is null, or says why this library does not work with the node's release. The other fields of such
+/// `incompatible` is null, or says why this library does not work with the node's release. The other fields of such
 /// a node may be null.
 ///
-/// Since 0.8.0, `setup` is null for go-dqlite, or has these members:
+/// `setup` is null for go-dqlite, or has these members:
 ///
 /// - `voters` and `cluster`: the configured number of voters and list of addresses.
 /// - `valid_from` and `valid_until`: the life of the first certificate to expire in the node's chain, in seconds since 1970. Both
 ///   are null without TLS.
 /// - `problem`: null, or why the node's files or another member's certificate would make its next start fail.
 /// - `checked_ms_ago`: the age of that result, or null if there is none. A call begins the next check, so repeat it for a newer one.
-/// - `volatile`: true if the data directory is on tmpfs or overlayfs. Since 0.9.0, like `settings`.
+/// - `volatile`: true if the data directory is on tmpfs or overlayfs.
 /// - `settings`: the `key` and the `value` of each setting that members should share. `must_agree` is true if a difference can
 ///   cost data or the service.
 ///
@@ -83,7 +83,6 @@ use crate::render::Tree;
 /// @note Blocks until the node has answered, for the client's timeout at most.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND (handle), DQLITEPY_TIMEOUT, DQLITEPY_RETRY,
 ///   DQLITEPY_INTERRUPTED or DQLITEPY_INTERNAL
-/// @since 0.2.0
 ///
 /// # Safety
 /// `address` is NULL or a NUL-terminated string, `json_out` is NULL or writable.
@@ -107,7 +106,6 @@ pub unsafe extern "C" fn dqlitepy_client_status(
 /// @note Blocks until the node has answered, for the client's timeout at most.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND (handle), DQLITEPY_TIMEOUT, DQLITEPY_RETRY,
 ///   DQLITEPY_INTERRUPTED or DQLITEPY_INTERNAL
-/// @since 0.9.0
 ///
 /// # Safety
 /// `address` is NULL or a NUL-terminated string, `json_out` is NULL or writable.
@@ -240,7 +238,6 @@ unsafe fn report(
 /// @param text NUL-terminated UTF-8 of at most 8000 bytes, or "" for no note (default)
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_NOTFOUND
-/// @since 0.6.0
 ///
 /// # Safety
 /// `text` is NULL or a NUL-terminated string.

@@ -46,7 +46,6 @@ pub(super) unsafe fn settings(
 /// @param pool the certificate pool, which lists the trusted authorities; NULL: those in `certificate`
 /// @note Blocks while the files are read.
 /// @return DQLITEPY_OK or DQLITEPY_INVALID
-/// @since 0.2.0
 ///
 /// # Safety
 /// The strings are NULL or NUL-terminated.
@@ -80,7 +79,6 @@ pub unsafe extern "C" fn dqlitepy_set_tls(
 ///   may not change the membership or replicate
 /// @note Blocks while the files are read.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
-/// @since 0.2.0
 ///
 /// # Safety
 /// The strings are NULL or NUL-terminated.
@@ -109,7 +107,6 @@ pub unsafe extern "C" fn dqlitepy_node_set_tls(
 /// @param accepted 0 (default) refuses unencrypted connections; any other value allows them
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is running)
-/// @since 0.2.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_node_set_tls_plain(handle: dqlitepy_handle, accepted: c_int) -> c_int {
     configure(handle, |config| {
@@ -127,7 +124,6 @@ pub extern "C" fn dqlitepy_node_set_tls_plain(handle: dqlitepy_handle, accepted:
 /// @param handle_out receives the client, which the caller closes with dqlitepy_client_close; 0 on failure
 /// @note Blocks while the files are read.
 /// @return DQLITEPY_OK or DQLITEPY_INVALID
-/// @since 0.2.0
 ///
 /// # Safety
 /// The strings are NULL or NUL-terminated, `handle_out` is NULL or writable.
@@ -163,7 +159,6 @@ pub unsafe extern "C" fn dqlitepy_client_create_tls(
 /// @param session_out receives the session, which the caller closes with dqlitepy_session_close; 0 on failure
 /// @note Blocks until the leader has answered, 30 s at most (dqlitepy_set_default_timeout).
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT, DQLITEPY_RETRY or DQLITEPY_INTERNAL
-/// @since 0.2.0
 ///
 /// # Safety
 /// The strings are NULL or NUL-terminated, `session_out` is NULL or writable.

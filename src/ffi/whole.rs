@@ -17,7 +17,6 @@ use crate::{handle, memory};
 /// @param statement_out receives the statement, which the caller ends with dqlitepy_statement_finalize; 0 on failure
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_NOMEM, DQLITEPY_SHUTDOWN or DQLITEPY_STOPPED
-/// @since 0.9.0
 ///
 /// # Safety
 /// As for dqlitepy_session_prepare.
@@ -55,7 +54,6 @@ pub unsafe extern "C" fn dqlitepy_session_prepare_unchecked(
 /// @note Blocks as dqlitepy_session_exec, with one timeout for all statements.
 /// @return DQLITEPY_OK: committed once. DQLITEPY_UNKNOWN: perhaps committed. DQLITEPY_MISUSE: a transaction is open, or a statement
 ///   begins or ends one, and nothing has run. Otherwise as dqlitepy_session_exec, and nothing was changed
-/// @since 0.9.0
 ///
 /// # Safety
 /// `statements` is NULL or has `count` readable entries. `rows_out` is NULL or has `count` writable ones elsewhere, and `failed_out` is
@@ -108,7 +106,6 @@ pub unsafe extern "C" fn dqlitepy_session_run_whole(
 /// @note Blocks only while another thread uses the session.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_TIMEOUT, DQLITEPY_SHUTDOWN, DQLITEPY_STOPPED, or DQLITEPY_MISUSE
 ///   inside a transaction
-/// @since 0.9.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_session_set_pipelined_commits(session: dqlitepy_handle, is_on: c_int) -> c_int {
     guard_on(session, || {

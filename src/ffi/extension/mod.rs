@@ -63,7 +63,6 @@ static NEWEST: AtomicPtr<Vfs> = AtomicPtr::new(ptr::null_mut());
 /// @param api the sqlite3_api_routines table of the program's SQLite
 /// @note Does not block.
 /// @return SQLITE_OK (0) or SQLITE_ERROR (1)
-/// @since 0.2.0
 ///
 /// # Safety
 /// `api` is NULL or the function table of a SQLite library. That library must stay loaded. `message_out` is NULL or writable.

@@ -18,6 +18,33 @@ const ESSENTIALS: [&str; 12] = [
     "dqlitepy_free",
 ];
 
+/// The other functions that the package dqlitepy declares.
+const OF_SHIM: [&str; 23] = [
+    "dqlitepy_client_create",
+    "dqlitepy_client_close",
+    "dqlitepy_client_add",
+    "dqlitepy_client_remove",
+    "dqlitepy_client_leader",
+    "dqlitepy_client_cluster",
+    "dqlitepy_generate_node_id",
+    "dqlitepy_version_number",
+    "dqlitepy_version_string",
+    "dqlitepy_node_create",
+    "dqlitepy_node_create_with_cluster",
+    "dqlitepy_node_start",
+    "dqlitepy_node_handover",
+    "dqlitepy_node_stop",
+    "dqlitepy_node_destroy",
+    "dqlitepy_node_open_db",
+    "dqlitepy_node_exec",
+    "dqlitepy_node_query",
+    "dqlitepy_node_set_bind_address",
+    "dqlitepy_node_set_auto_recovery",
+    "dqlitepy_node_set_busy_timeout",
+    "dqlitepy_node_set_snapshot_compression",
+    "dqlitepy_node_set_network_latency_ms",
+];
+
 const FIRST: &str = "What most programs need";
 const SQL: &str = "Applications";
 const SHIM: &str = "The Go shim: the functions of the package dqlitepy";
@@ -52,6 +79,12 @@ const TOPICS: &[(&str, &str, &str)] = &[
     ("sqlite3_dqlitepy_init", SQL, "the SQLite extension"),
 ];
 
+/// `text` is a comment and the declaration after it.
+fn is_of_shim(text: &str) -> bool {
+    let declaration = text.split_once("*/").map_or("", |(_, rest)| rest);
+    OF_SHIM.iter().any(|name| declaration.contains(&format!("{name}(")))
+}
+
 pub(crate) fn arrange(header: &str) -> Result<String> {
     let start_of = |function: &str| {
         let name = header.find(&format!("{function}("));
@@ -75,7 +108,7 @@ pub(crate) fn arrange(header: &str) -> Result<String> {
         let (_, group, topic) = TOPICS[runs.partition_point(|at| *at <= bounds[0]) - 1];
         functions.push(match essentials.iter().position(|at| *at == bounds[0]) {
             Some(rank) => ((FIRST, rank), FIRST.to_owned(), text),
-            None if text.contains("@since 0.1.") => ((SHIM, 0), SHIM.to_owned(), text),
+            None if is_of_shim(text) => ((SHIM, 0), SHIM.to_owned(), text),
             None => ((group, 0), format!("{group} - {topic}"), text),
         });
     }
