@@ -216,7 +216,7 @@ impl Connection {
                         Read::Failed(fault) => return self.fail(&fault, cx),
                     }
                 }
-                // Clients take the refusal of some other requests for the sign of an older node.
+                // Clients take the refusal of some other requests for the sign of go-dqlite.
                 Step::Request if cx.is_full() && greeting.asks_for_leader() => {
                     let Refused { code, message } = reserve::refusal(cx.most);
                     cx.tell_refused(&message);

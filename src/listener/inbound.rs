@@ -170,7 +170,7 @@ impl LaterRequests {
     }
 }
 
-/// Returns the word that follows the id and the address in CONNECT or PULSE. go-dqlite and 0.9 send none.
+/// Returns the word that follows the id and the address in CONNECT or PULSE. go-dqlite sends none.
 fn word_after(address: &str, body: &[u8]) -> Option<u64> {
     let word = body
         .get(WORD + (address.len() + 1).next_multiple_of(WORD)..)?

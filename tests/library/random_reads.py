@@ -47,7 +47,7 @@ OPERATORS = [
 ]
 # These depend on chance or on the time.
 UNSTABLE = {"random", "randomblob", "current_date", "current_time", "current_timestamp", "fts5_locale"}
-UNSTABLE |= {"dqlitepy_leader_age", "dqlitepy_lease_remaining", "dqlitepy_lease_remaining_in_term"}
+UNSTABLE |= {"dqlitepy_leader_age", "dqlitepy_lease_remaining"}
 # With fewer arguments, these take the present time.
 LEAST_ARGUMENTS = {"date": 1, "time": 1, "datetime": 1, "julianday": 1, "unixepoch": 1, "strftime": 2}
 # A node answers in parts of this many bytes.

@@ -1,4 +1,4 @@
-"""A release before 0.9 prevents a rolling upgrade, but a host that has missed the upgrade stops nothing."""
+"""A release before 0.10 prevents a rolling upgrade, but a host that has missed the upgrade stops nothing."""
 
 import json
 import socket
@@ -17,12 +17,12 @@ from support.log_formats import contents
 from support.program import Server, addresses, all_vote, run, status
 from support.proxy import PULSE
 
-CAUSE = "runs libdqlitepy before 0.9, which does not work with"
+CAUSE = "runs libdqlitepy before 0.10, which does not work with"
 REMEDY = "stop all members and workers, install the same release everywhere, and start them all"
 
 
 class Disguise(Forwarder):
-    """While `is_old` is set, clears the flags by which a profile reveals 0.9 and later releases."""
+    """While `is_old` is set, gives the profile the flags of 0.9, which names no release."""
 
     is_old = False
 
@@ -49,7 +49,7 @@ class Disguise(Forwarder):
                 if kind == wire.NODE and marks.popleft() == b"profile?" and self.is_old:
                     at = body.index(b"\0", 8) // 8 * 8 + 8
                     (flags,) = struct.unpack_from("<Q", body, at)
-                    body = body[:at] + wire.word(flags & ~(3 << 36)) + body[at + 8 :]
+                    body = body[:at] + wire.word(flags & ~(7 << 37) | 1 << 36) + body[at + 8 :]
                 client.sendall(wire.message(kind, body, schema))
         with suppress(OSError):
             client.shutdown(socket.SHUT_RDWR)

@@ -9,7 +9,7 @@ pub const PREFIX: &str = "dqlitepy marker ";
 pub const VERSION: &str = "1";
 pub const LONGEST: u64 = 16 << 10;
 /// The prefixes of the lines that record the original path of a marker file (a text file that names a replicated database). The
-/// lines are comments, so that libdqlitepy 0.2 can still parse the file.
+/// lines have the form of comments, and stored markers contain them.
 pub const WRITTEN_AT: &str = "# dqlitepy wrote this marker at ";
 pub const CONVERTED_AT: &str = "# dqlitepy converted the database at ";
 

@@ -66,7 +66,8 @@ pub enum Failed {
 }
 
 impl Failed {
-    /// For a statement whose only possible SQL error is an unknown function: says that the leader is too old to do `what`.
+    /// For a statement whose only possible SQL error is an unknown function: says that the leader runs go-dqlite, which cannot do
+    /// `what`.
     pub fn or_old_leader(self, what: &str) -> Self {
         match &self {
             Self::Refused(error) if error.sqlite_code() == code::ERROR as i32 => Self::Refused(old_leader(what)),

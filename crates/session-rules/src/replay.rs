@@ -116,7 +116,7 @@ impl fmt::Display for Obstacle {
                 "another writer has committed since it got the write lock (run_transaction repeats such a transaction)",
             ),
             Self::UnknownContent => f.write_str(
-                "it had the write lock, and a leader cannot tell whether another writer has committed since, as with 0.9 and \
+                "it had the write lock, and a leader cannot tell whether another writer has committed since, as with \
                  go-dqlite (run_transaction repeats such a transaction)",
             ),
             Self::Mismatch(step) => write!(f, "its statement {step}, counting BEGIN, had another result"),

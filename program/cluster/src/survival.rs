@@ -81,17 +81,16 @@ fn shared_host(members: &[Member], leader: &Member) -> Option<Finding> {
     let crowd = Vec::from_iter(crowd.iter().map(|it| it.address.as_str())).join(" and ");
     let version = leader.answer.as_ref()?.version.as_deref();
     Some(Finding {
-        // Only a warning under go-dqlite and 0.9: they never move the vote, and a fault would block a rolling upgrade, which
-        // waits for the check to pass.
-        is_fault: version.is_some_and(|it| !it.starts_with("0.9.")),
+        // Only a warning under go-dqlite, which tells no version: it never moves the vote, and a fault would block a rolling
+        // upgrade, which waits for the check to pass.
+        is_fault: version.is_some(),
         text: format!(
             "the voters {crowd} share a host, while that of {} has no voter",
             idle.address
         ),
-        remedy:
-            "wait until the leader has moved a vote. With a leader before 0.10 or of go-dqlite, give each host its own \
+        remedy: "wait until the leader has moved a vote. With a leader of go-dqlite, give each host its own \
                  --failure-domain"
-                .to_owned(),
+            .to_owned(),
     })
 }
 

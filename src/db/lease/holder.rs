@@ -202,7 +202,7 @@ impl Lease {
     }
 
     /// Gives up early on a leader that may have vanished together with the holder, and then asks the next one. It is patient once
-    /// the lease runs out, because a leader before 0.6 starts the wait for the leases of `run` anew with each connection.
+    /// the lease runs out, because on a slow link each new connection would delay the takeover.
     fn read(&self, table: &mut Table, requests: &mut Requests, deadline: Instant) -> Result<(State, u64)> {
         let mut patience = std::mem::replace(&mut requests.patience, self.timeout);
         let (state, number) = loop {

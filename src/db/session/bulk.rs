@@ -1,7 +1,7 @@
 //! Sends many statements of an open transaction in one request. [protocol 5.4]
 //!
 //! The leader runs the first statement, and continues with the others for up to a few milliseconds. It stops at the first error. It
-//! reports how many statements it ran, so none is sent twice. Older leaders would run only the first, and get them one by one.
+//! reports how many statements it ran, so none is sent twice. go-dqlite would run only the first, and gets them one by one.
 
 use std::time::Instant;
 

@@ -481,7 +481,7 @@ impl Session {
     }
 
     /// Begins a transaction, and runs statements without rows in it, all in one round trip. Runs nothing and returns None if the
-    /// leader is too old for that.
+    /// leader runs go-dqlite.
     pub(super) fn begin_with(&mut self, all: &[Statement<'_>], deadline: Instant) -> Result<Option<Begun>> {
         self.connect(None, deadline)?;
         if !self.leader.keeps_receipts() {

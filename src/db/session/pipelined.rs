@@ -13,7 +13,7 @@ use crate::fork::PerProcess;
 
 const VARIABLE: &str = "DQLITEPY_PIPELINED_COMMITS";
 
-/// Older leaders ignore the name.
+/// go-dqlite ignores the name.
 pub(super) const BEGIN: &str = "BEGIN IMMEDIATE TRANSACTION dqlitepy_pipelined";
 
 /// The process's open pipelined transactions, by a hash of the database's name. A collision only costs a round trip.

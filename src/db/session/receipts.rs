@@ -130,7 +130,8 @@ pub(super) fn await_undecided(session: &Session, deadline: Instant) -> Result<()
 fn inquirer_for(session: &Session) -> Box<Session> {
     let mut inquirer = Box::new(session.sibling());
     inquirer.undecided = Arc::default();
-    // The next leader may be too old for restrictions, and the inquirer runs no SQL of the caller. A reader's must not write.
+    // The next leader may run go-dqlite, which has no restrictions, and the inquirer runs no SQL of the caller. A reader's must
+    // not write.
     if session.settings.restriction == Restriction::OwnDatabase {
         inquirer.settings.restriction = Restriction::Unrestricted;
     }

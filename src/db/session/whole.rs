@@ -1,6 +1,6 @@
 //! Runs a list of statements as one transaction, whose caller learns nothing before its end.
 //!
-//! Statements on rows travel together (`connection::whole`). Other lists, and those for older leaders, run call by call.
+//! Statements on rows travel together (`connection::whole`). Other lists, and those for go-dqlite, run call by call.
 
 use std::time::Instant;
 
@@ -106,7 +106,7 @@ impl Session {
         deadline: Instant,
     ) -> Attempt<Changes> {
         *answers = Answers::default();
-        // A retry may have found an older leader, which would ignore the conditions.
+        // A retry may have found a leader of go-dqlite, which would ignore the conditions.
         if !self.can_send(whole) {
             return Err(Failed::Refused(Error::sql(code::ERROR as i32, CANNOT_SEND)));
         }

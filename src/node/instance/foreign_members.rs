@@ -1,7 +1,7 @@
 //! Remembers the member addresses at which a foreign node has answered: one of another cluster, or of an incompatible release.
 //! This node does not replicate with them.
 //!
-//! A raft connection of go-dqlite or 0.9 reveals neither, so `MemberChecks` asks the members soon after each new one.
+//! A raft connection that names no cluster reveals neither, so `MemberChecks` asks the members soon after each new one.
 
 use std::collections::HashMap;
 

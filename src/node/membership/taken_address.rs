@@ -20,7 +20,7 @@ use crate::node::instance::Instance;
 use crate::node::instance::address_check::signal;
 use crate::node::membership::split_cluster::list;
 
-/// No member has this id. With a member's id, an empty node of 0.9 would join the sender's cluster.
+/// No member has this id, so the receiver cannot take the message for a member's raft connection.
 const WORD: u64 = u64::from_le_bytes(*b"occupied");
 const ANSWER: Duration = Duration::from_secs(1);
 const AGAIN: Duration = Duration::from_secs(2);

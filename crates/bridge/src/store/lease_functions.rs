@@ -23,7 +23,7 @@ struct Function {
     run: fn(&mut File, &[u8], Duration) -> Option<i64>,
 }
 
-static FUNCTIONS: [Function; 11] = [
+static FUNCTIONS: [Function; 9] = [
     Function {
         name: c"dqlitepy_lease_fence",
         arguments: 1,
@@ -55,19 +55,6 @@ static FUNCTIONS: [Function; 11] = [
     },
     Function {
         name: c"dqlitepy_lease_expire",
-        arguments: 2,
-        needs_write_lock: true,
-        run: |file, token, length| Some(expire(file, token, length).into()),
-    },
-    // Clients of 0.9 call the two functions above by these names.
-    Function {
-        name: c"dqlitepy_lease_remaining_in_term",
-        arguments: 2,
-        needs_write_lock: false,
-        run: |file, token, length| remaining(file, token, length),
-    },
-    Function {
-        name: c"dqlitepy_lease_expire_in_term",
         arguments: 2,
         needs_write_lock: true,
         run: |file, token, length| Some(expire(file, token, length).into()),

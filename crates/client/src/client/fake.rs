@@ -270,7 +270,7 @@ impl World {
                 for field in [me, self.leader, self.term.unwrap_or(0), 0, 0] {
                     number(field, out);
                 }
-                text("0.9.0", out);
+                text(env!("CARGO_PKG_VERSION"), out);
                 number(0, out);
             }),
             Request::Index { .. } if me != self.leader => failure(10250, "not leader"),

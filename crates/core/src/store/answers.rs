@@ -17,7 +17,7 @@ use super::read_ahead::{SHORTEST_SCAN, WINDOW_PER_PAGE};
 use super::tree::Tree;
 use super::words::Room;
 use crate::pages::{PAGE_SIZE, Position, StoreFigures, UNKNOWN, Version};
-use crate::variation::{keeps, tunable};
+use crate::variation::tunable;
 
 /// If at most this many pages have changed, a VERSION response includes their content as well as their numbers, so that the
 /// client need not request them with FETCH.
@@ -289,12 +289,8 @@ impl Store {
         let (listed, mut sent) = (out.size, 0);
         if (1..=tunable(MOST_SENT)).contains(&numbers.len()) {
             let tree = catalog.tree_of(name)?;
-            // A client of 0.2 would cache a page beyond the end, and would not be told to drop it when the database grows again.
-            let within = numbers
-                .iter()
-                .take_while(|number| **number <= tree.size || !keeps("cut_off_pages"));
             let mut read = |number| tree.read(&self.blocks, number, out.next(), Access::cached(Wait::No));
-            sent = within.take_while(|number| read(**number).is_ok()).count();
+            sent = numbers.iter().take_while(|number| read(**number).is_ok()).count();
         }
         let words = [
             now.lineage,

@@ -55,8 +55,8 @@ pub(super) struct Hold {
     pub(super) databases: BTreeMap<Name, Held>,
 }
 
-/// When backups last read a database, which may name files of `dqlitepy run`. The node notes that itself, because backups of
-/// earlier releases and those with a reader's certificate could not announce it.
+/// When backups last read a database, which may name files of `dqlitepy run`. The node notes that itself, because a backup with
+/// a reader's certificate could not announce it.
 ///
 /// A complete backup counts too, because a later one may add only the files to its store.
 #[derive(Default)]

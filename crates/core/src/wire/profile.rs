@@ -24,18 +24,19 @@ const NEW: u64 = 1;
 const EMPTY: u64 = 2;
 const TLS: u64 = 4;
 const PLAIN: u64 = 8;
+/// Always set. A node cannot refuse a client before 0.10, and without this flag such a client silently checks its fences apart
+/// from the commit, which lets a lease's former holder write.
+const FENCES: u64 = 16;
 const PREFERRED: u64 = 256;
 const URGENT: u64 = 512;
 const CREDENTIALS: u64 = 1 << 16;
 const EXTENSIONS: u64 = 1 << 24;
 const NODE_ID: u64 = 1 << 26;
 const UNCHECKED: u64 = 1 << 33;
-const SINCE_0_9: u64 = 1 << 36;
 const COMPATIBILITY: u64 = 1 << 37;
+/// Always set, because members and clients of 0.10 test it. [protocol 7.1]
 const STOPS_READS: u64 = 1 << 38;
 const WORKER_TERMS: u64 = 1 << 39;
-/// Features that every compatible node has. Clients of 0.9 test them one by one, so every profile has to announce them.
-const FEATURES: u64 = 16 | 32 | 64 | 4096 | 1 << 18 | 7 << 20 | 1 << 25 | 1 << 27 | 1 << 30;
 
 /// With this many bytes of a client's name, the longest profile fits into GLUE_PROFILE_SIZE.
 const LONGEST_NAME: usize = 39;
@@ -83,8 +84,6 @@ pub struct Profile {
     /// The node's own id, by which a client recognizes it behind a forwarded port.
     pub node_id: Option<u64>,
     pub compatibility: Compatibility,
-    /// The node ends a read at INTERRUPT, and can begin a result with a short part. [protocol 7.1]
-    pub stops_reads: bool,
     /// None if the node has extensions, which may replace any function.
     pub worker_terms: Option<WorkerTerms>,
 }
@@ -160,9 +159,8 @@ impl Profile {
             (self.is_unchecked, UNCHECKED),
             (self.certificate_expiry.is_some(), TLS),
             (self.accepts_plain, PLAIN),
-            (true, FEATURES | SINCE_0_9 | COMPATIBILITY),
+            (true, FENCES | COMPATIBILITY | STOPS_READS),
             (self.node_id.is_some(), NODE_ID),
-            (self.stops_reads, STOPS_READS),
             (self.worker_terms.is_some(), WORKER_TERMS),
         ];
         put_u64(flags.iter().filter(|(set, _)| *set).map(|(_, bit)| bit).sum(), out);
@@ -209,7 +207,6 @@ impl Profile {
             is_unchecked: flags & UNCHECKED != 0,
             certificate_expiry: (flags & TLS != 0).then_some(expiry),
             accepts_plain: flags & PLAIN != 0,
-            stops_reads: flags & STOPS_READS != 0,
             leader_priority: match flags & (PREFERRED | URGENT) {
                 0 => LeaderPriority::Normal,
                 PREFERRED => LeaderPriority::Preferred,
@@ -225,7 +222,7 @@ impl Profile {
             },
             node_id: (flags & NODE_ID != 0).then(|| from.u64("own id")).transpose()?,
             compatibility: match flags & COMPATIBILITY {
-                0 => Compatibility::unstated(flags & SINCE_0_9 != 0),
+                0 => Compatibility::UNSTATED,
                 _ => Compatibility::from_word(from.u64("releases")?),
             },
             worker_terms: match flags & WORKER_TERMS {
@@ -287,5 +284,12 @@ mod tests {
         profile.encode(&mut body);
         assert_eq!(Profile::decode(&body).unwrap(), Some(profile));
         assert!(Profile::decode(&body[..body.len() - 8]).is_err());
+    }
+
+    #[test]
+    fn every_profile_has_the_flags_that_other_releases_test() {
+        let mut bytes = Vec::new();
+        Profile::default().encode(&mut bytes);
+        assert_eq!(Cursor::new(&bytes).u64("flags").unwrap(), 16 | 1 << 37 | 1 << 38);
     }
 }

@@ -7,10 +7,10 @@ use std::fmt;
 pub struct Release(pub u16, pub u16);
 
 /// The oldest release with which this library works. Raise it when the code for that release is deleted.
-const OLDEST_PEER: Release = Release(0, 9);
+const OLDEST_PEER: Release = Release(0, 10);
 
-/// The first release that a profile reveals. All earlier ones count as `UNKNOWN`.
-const FIRST_KNOWN: Release = Release(0, 9);
+/// The first release that a profile names. All earlier ones count as `UNKNOWN`.
+const FIRST_KNOWN: Release = Release(0, 10);
 const UNKNOWN: Release = Release(0, 0);
 
 const fn number(digits: &str) -> u16 {
@@ -54,12 +54,10 @@ impl Default for Compatibility {
 
 impl Compatibility {
     /// Describes a node whose profile names no release.
-    pub(super) fn unstated(is_first_known: bool) -> Self {
-        Self {
-            release: if is_first_known { FIRST_KNOWN } else { UNKNOWN },
-            oldest_peer: UNKNOWN,
-        }
-    }
+    pub(super) const UNSTATED: Self = Self {
+        release: UNKNOWN,
+        oldest_peer: UNKNOWN,
+    };
 
     pub(super) fn to_word(self) -> u64 {
         let half = |Release(major, minor)| u64::from(major) << 16 | u64::from(minor);
@@ -92,16 +90,16 @@ mod tests {
             release: Release(300, 2),
             oldest_peer,
         };
-        for fitting in [
-            Compatibility::default(),
-            Compatibility::unstated(true),
-            later(Release::OWN),
-        ] {
+        let previous = Compatibility {
+            release: Release(0, 10),
+            oldest_peer: Release(0, 9),
+        };
+        for fitting in [Compatibility::default(), previous, later(Release::OWN)] {
             assert_eq!(Compatibility::from_word(fitting.to_word()), fitting);
             assert_eq!(fitting.conflict(), None);
         }
         let conflict = |it: Compatibility| it.conflict().unwrap();
         assert!(conflict(later(Release(300, 1))).starts_with("runs libdqlitepy 300.2, "));
-        assert!(conflict(Compatibility::unstated(false)).starts_with("runs libdqlitepy before 0.9, "));
+        assert!(conflict(Compatibility::UNSTATED).starts_with("runs libdqlitepy before 0.10, "));
     }
 }

@@ -242,11 +242,7 @@ pub struct Update<'a> {
 }
 
 fn pending<'a>(from: &mut Cursor<'a>) -> Result<(&'a [[u8; 8]], &'a [Page]), Malformed> {
-    let count = if from.is_empty() {
-        0
-    } else {
-        from.u64("number of pending pages")?
-    };
+    let count = from.u64("number of pending pages")?;
     let numbers = from.bytes(count.saturating_mul(8), "page numbers")?;
     let pages = from.bytes(count.saturating_mul(PAGE_SIZE as u64), "pages")?;
     Ok((numbers.as_chunks().0, pages.as_chunks().0))
@@ -265,14 +261,14 @@ fn update<'a>(from: &mut Cursor<'a>) -> Result<Update<'a>, Malformed> {
     let changed = changed.transpose()?.map(|words| words.as_chunks().0);
     let pages = from.bytes(sent.saturating_mul(PAGE_SIZE as u64), "pages")?;
     let pending = pending(from)?;
-    position.checksum = from.u64("checksum").unwrap_or(0);
+    position.checksum = from.u64("checksum")?;
     Ok(Update {
         position,
         last_change,
         changed,
         pages: pages.as_chunks().0,
         pending,
-        earlier_checksum: from.u64("earlier checksum").unwrap_or(0),
+        earlier_checksum: from.u64("earlier checksum")?,
     })
 }
 

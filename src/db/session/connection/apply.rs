@@ -63,13 +63,13 @@ impl Connection {
             false => on.command(sql, &[], deadline),
         };
         if self.live.applied.column_info != settings.column_info {
-            // Not a flag of OPEN: with an unknown one, older leaders would keep no receipts.
+            // A PRAGMA, because the setting can change on an open connection. go-dqlite ignores it.
             let sql = format!("PRAGMA dqlitepy_column_info = {}", u8::from(settings.column_info));
             set(self, &sql)?;
             self.live.applied.column_info = settings.column_info;
         }
         if is_leader && self.live.applied.fence != settings.fence {
-            // A function, because older leaders would ignore a PRAGMA and commit without the fence.
+            // A function, because go-dqlite would ignore a PRAGMA and commit without the fence.
             let text = Value::Text(settings.fence.as_ref().map_or("", |(_, text)| text).as_bytes());
             self.command("SELECT dqlitepy_lease_fence(?)", &[text], deadline)
                 .map_err(|failed| failed.or_old_leader("fence a session"))?;
@@ -122,7 +122,7 @@ impl Connection {
     pub(in crate::db::session) fn drop_counters(&mut self, deadline: Instant) -> Attempt<()> {
         if !self.lacks_counters() {
             match self.command("PRAGMA dqlitepy_no_counters", &[], deadline) {
-                // Older leaders ignore the PRAGMA, or refuse it on a restricted connection.
+                // go-dqlite ignores the PRAGMA. A refusal likewise costs only this guard, and not the caller's statement.
                 Ok(()) | Err(Failed::Refused(_)) => self.live.applied.lacks_counters = true,
                 Err(failed) => return Err(failed),
             }

@@ -1,4 +1,4 @@
-//! Holds the detours for go-dqlite and older releases as leaders.
+//! Holds the detours for a leader of go-dqlite.
 
 use std::time::Instant;
 
@@ -29,7 +29,7 @@ fn has_returning(statement: &Statement<'_>) -> bool {
     statement.rows && matches!(statement.kind, Sql::Insert | Sql::Change)
 }
 
-/// `confirmed` comes from the answer to OPEN. Older nodes ignore the flag, and confirm nothing.
+/// `confirmed` comes from the answer to OPEN. go-dqlite ignores the flag, and confirms nothing.
 pub(super) fn check_restriction(wanted: Restriction, confirmed: u64, address: &str) -> Result<()> {
     if confirmed >= wanted as u64 {
         return Ok(());

@@ -217,8 +217,8 @@ impl Connection {
     pub(super) fn open_for_detours(&mut self, target: &Target, restriction: Restriction, deadline: Instant) -> bool {
         self.live.is_for_detours = true;
         let opened = self.open(target, restriction, Duration::ZERO, deadline);
-        // The leaders that cannot stop reads ignore the flag too.
-        if opened.is_err() || !self.conn().is_ok_and(|conn| conn.stops_reads) {
+        // go-dqlite ignores the flag.
+        if opened.is_err() || !self.conn().is_ok_and(|conn| conn.is_ours) {
             self.close();
         }
         self.is_open()

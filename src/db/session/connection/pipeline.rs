@@ -43,7 +43,7 @@ impl Connection {
         deadline: Instant,
     ) -> Attempt<Changes> {
         (begun.answers, begun.defers_checks) = (vec![None; all.len()], true);
-        // A retry may have found an older leader, which would run them without the transaction.
+        // A retry may have found a leader of go-dqlite, which would run them without the transaction.
         if !self.keeps_receipts() {
             return self.exec(begin, None, deadline);
         }

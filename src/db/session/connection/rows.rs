@@ -176,7 +176,7 @@ impl Connection {
             .map_err(|failed| behind_rows(statement, failed))
     }
 
-    /// Ends a read before its last row, and discards the messages that still come. An older node sends all of them. With `may_close`,
+    /// Ends a read before its last row, and discards the messages that still come. go-dqlite sends all of them. With `may_close`,
     /// the connection is closed instead if a new one is cheaper.
     pub(in crate::db::session) fn stop_rows(
         &mut self,
@@ -194,7 +194,7 @@ impl Connection {
             return Ok(());
         }
         let conn = self.conn()?;
-        let may_close = may_close && (!conn.stops_reads || conn.is_distant());
+        let may_close = may_close && (!conn.is_ours || conn.is_distant());
         conn.take_at_most(max_size);
         let has_ended = discard_rows(conn, statement, is_paused, may_close, deadline);
         conn.take_at_most(u64::MAX);
@@ -240,7 +240,7 @@ fn discard_rows(
     may_close: bool,
     deadline: Instant,
 ) -> Attempt<bool> {
-    let (stops, broken) = (conn.stops_reads, |broken| ended(statement, broken));
+    let (stops, broken) = (conn.is_ours, |broken| ended(statement, broken));
     if stops {
         conn.stop_rows(is_paused, deadline).map_err(broken)?;
     }

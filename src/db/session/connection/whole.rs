@@ -34,7 +34,7 @@ pub(in crate::db) struct Whole<'a> {
 /// The result of one statement.
 pub(in crate::db) struct Answer {
     pub(in crate::db) parts: VecDeque<Part>,
-    /// None if the leader is too old to count the changes of a write with RETURNING.
+    /// None if the leader runs go-dqlite, which does not count the changes of a write with RETURNING.
     pub(in crate::db) changes: Option<Changes>,
 }
 

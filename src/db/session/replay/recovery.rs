@@ -261,7 +261,7 @@ fn lock_and_survey(
         return begin_again(twin, open, true, deadline).map(|_| None);
     }
     let (begin, mut found) = (Statement::of("BEGIN IMMEDIATE"), None);
-    // The leader of another term may be too old for the survey.
+    // The leader of another term may run go-dqlite, which cannot answer the survey.
     let mut lock =
         |twin: &mut Session| match twin.leader.saves_round_trips() && twin.leader.term() == session.leader.term() {
             true => survey::ask_with_begin(&mut twin.leader, &begin, None, true, deadline).map(|it| found = it),

@@ -27,8 +27,8 @@ impl EngineCallbacks {
     pub(crate) fn is_foreign_peer(&self, address: &str, cluster: Option<u64>) -> bool {
         match cluster {
             Some(its) => its != 0 && self.identity.id().is_some_and(|own| own.short() != its),
-            // go-dqlite and 0.9 send no id, so the node is asked. They never ask in return, so two listeners cannot wait for each
-            // other.
+            // go-dqlite sends no id, and neither does a release that is too old, so the node is asked. They never ask in return, so
+            // two listeners cannot wait for each other.
             None => self
                 .member_connector()
                 .dial_member(address, Instant::now() + ASK_PEER)

@@ -214,7 +214,6 @@ impl engine::Owner for EngineCallbacks {
             accepts_plain: tls.is_none_or(Tls::accepts_plain),
             node_id: Some(self.me.id),
             compatibility: Compatibility::default(),
-            stops_reads: true,
             worker_terms: self.worker_terms.get().copied(),
             secret_ids: tls.map(Tls::secret_ids).unwrap_or_default(),
             client_expiry: tls.and_then(Tls::first_client_expiry),

@@ -33,7 +33,7 @@ impl Conn {
     /// will then wait for `ask_for_more` or `stop_rows`. Continuing costs a further round trip, so results over TCP are never
     /// shortened.
     pub fn shorten_first_part(&mut self, level: u8) -> bool {
-        let shortens = level != 0 && self.stops_reads && !self.stream.is_tcp() && !self.has_request_ahead();
+        let shortens = level != 0 && self.is_ours && !self.stream.is_tcp() && !self.has_request_ahead();
         if shortens {
             self.next_flags |= level * FIRST_PART;
         }

@@ -129,7 +129,6 @@ impl Conn {
     pub(crate) fn read_profile(&mut self) -> Result<Option<Profile>, Broken> {
         let profile = Profile::decode(self.last_body()).map_err(|fault| garbled("LEADER", &fault))?;
         self.is_ours = profile.is_some();
-        self.stops_reads = profile.as_ref().is_some_and(|it| it.stops_reads);
         self.worker_terms = profile.as_ref().and_then(|it| it.worker_terms);
         let identity = profile.as_ref().and_then(|profile| Identity::parse(&profile.identity));
         self.cluster = Some(identity.map_or(0, |it| it.id.short()));

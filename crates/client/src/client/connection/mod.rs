@@ -63,8 +63,6 @@ pub struct Conn {
     cluster: Option<u64>,
     /// Whether the node runs this library, and not go-dqlite. Set by `read_profile`.
     pub is_ours: bool,
-    /// Whether the node ends a read at INTERRUPT.
-    pub stops_reads: bool,
     pub worker_terms: Option<WorkerTerms>,
     /// Whether the answer to an INTERRUPT has yet to be read, and discarded.
     awaits_empty: bool,
@@ -149,7 +147,6 @@ impl Conn {
             watch: shared_state::Watch::default(),
             cluster: None,
             is_ours: false,
-            stops_reads: false,
             worker_terms: None,
             awaits_empty: false,
             has_kept_transaction: false,

@@ -307,7 +307,7 @@ impl Connector {
         let local = local.ok_or_else(|| Error::misuse("there is no node in this process"))?;
         let address = local.address().to_owned();
         let mut conn = Conn::counted(local.dial()?, Arc::clone(&self.dialer.metrics));
-        (conn.is_ours, conn.stops_reads) = (true, true);
+        conn.is_ours = true;
         Ok((conn, address))
     }
 

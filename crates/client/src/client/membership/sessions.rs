@@ -177,8 +177,6 @@ fn statements_if_supported(conn: &mut Conn, node: &Introduction, deadline: Insta
     }
     match (conn.call(&Request::Sessions { flags: TOTALS }, deadline)).map_err(Broken::into_error)? {
         Response::Statements(lines) => Ok(lines),
-        // A release without totals ignores the flag `TOTALS`, and lists its sessions.
-        Response::Sessions(_) => Err(Error::misuse("its release does not sum up statements; upgrade it")),
         other => Err(refusal("listing statements", "SESSIONS", &other)),
     }
 }

@@ -208,7 +208,10 @@ impl Member {
         }
         assert_eq!(from.0.len(), sent as usize * PAGE_SIZE);
         for (number, page) in listed.iter().zip(from.0.as_chunks().0) {
-            assert_eq!(stamp_of(*number, page), now[*number as usize - 1]);
+            match now.get(*number as usize - 1) {
+                Some(stamp) => assert_eq!(stamp_of(*number, page), *stamp),
+                None => assert!(*page == [0; PAGE_SIZE], "page {number} is beyond the end"),
+            }
         }
     }
 }

@@ -41,7 +41,7 @@ fn nodes_of_an_old_release_are_skipped_also_if_they_claim_to_lead() {
     fake.fault(1, Fault::Old);
     fake.fault(2, Fault::Old);
     let error = failed(&connector(&fake.addresses), LONG);
-    assert!(error.message().contains("runs libdqlitepy before 0.9"), "{error}");
+    assert!(error.message().contains("runs libdqlitepy before 0.10"), "{error}");
     assert_eq!(error.kind(), Kind::NoLeader);
     fake.world().leader = 3;
     for _ in 0..20 {
