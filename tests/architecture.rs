@@ -163,7 +163,18 @@ const PARTS: &[(&str, &[&str])] = &[
 
 /// The layers inside crates of the program, from the bottom up. A module may use those before it.
 const PROGRAM_LAYERS: &[(&str, &[&str])] = &[
-    ("program/base/src", &["failure", "output", "terminal", "report", "lib"]),
+    (
+        "program/base/src",
+        &[
+            "durations",
+            "timestamps",
+            "failure",
+            "output",
+            "terminal",
+            "report",
+            "lib",
+        ],
+    ),
     (
         "program/cli/src",
         &["config", "variables", "setup", "commands", "cli", "main"],

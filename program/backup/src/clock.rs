@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use dqlitepy_base::timestamps::rfc3339;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
@@ -51,10 +52,7 @@ impl Time {
 
 impl fmt::Display for Time {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(self.0) * 1_000_000);
-        let time = time.unwrap_or(OffsetDateTime::UNIX_EPOCH);
-        let (hour, minute, second, millisecond) = time.to_hms_milli();
-        write!(f, "{}T{hour:02}:{minute:02}:{second:02}.{millisecond:03}Z", time.date())
+        f.write_str(&rfc3339(UNIX_EPOCH + Duration::from_millis(self.0)))
     }
 }
 

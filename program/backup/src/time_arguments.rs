@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::clock::Time;
+use dqlitepy_base::durations;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
@@ -10,7 +11,7 @@ const WEEKDAYS: &str = "MONDAY TUESDAY WEDNESDAY THURSDAY FRIDAY SATURDAY SUNDAY
 const MONTHS: &str = "JANUARY FEBRUARY MARCH APRIL MAY JUNE JULY AUGUST SEPTEMBER OCTOBER NOVEMBER DECEMBER";
 const FORMS: &str = "write a time with its zone, such as 2026-01-31T12:00:00Z, or as `date -u` or `date -R` print it";
 
-/// Rewrites a duration such as "an Hour and 5 Minutes" for the crate humantime. A lone "M" stays, because it is not "m" there.
+/// Rewrites a duration such as "an Hour and 5 Minutes" for `durations::parse`. A lone "M" stays, because it is not "m" there.
 pub fn plain_duration(text: &str) -> String {
     if text.split(|c: char| !c.is_ascii_alphabetic()).any(|unit| unit == "M") {
         return text.to_owned();
@@ -32,10 +33,8 @@ pub fn plain_duration(text: &str) -> String {
 /// Reads a duration such as "90s", "10 minutes" or "1h 30m".
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let text = plain_duration(text);
-    // The crate reads "5M" as five months, which is more likely a mistyped "5m".
-    let duration = humantime::parse_duration(text.trim())
-        .ok()
-        .filter(|_| !text.contains('M'));
+    // "5M" would be five months, but is more likely a mistyped "5m".
+    let duration = durations::parse(&text).filter(|_| !text.contains('M'));
     duration
         .filter(|duration| duration.as_secs() > 0)
         .ok_or_else(|| "write at least one second, as a number and a unit, such as 30s, 10m, 6h or 7d".to_owned())

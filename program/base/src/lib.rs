@@ -8,13 +8,16 @@
 //! | `terminal` | signals, progress, questions, the pager, output files, and the receiver of the crate `log` |
 //! | `output` | rows as text, in the modes of sqlite3 |
 //! | `failure` | errors, their causes and exit codes |
+//! | `durations`, `timestamps` | lengths of time and readings of the clock, as text |
 
 #![forbid(unsafe_code)]
 
+pub mod durations;
 pub mod failure;
 pub mod output;
 pub mod report;
 pub mod terminal;
+pub mod timestamps;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

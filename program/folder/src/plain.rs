@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use dqlitepy::Connection as Session;
 use dqlitepy_base::failure::{Failure, Result, file_failed};
+use dqlitepy_base::timestamps::rfc3339;
 use ring::digest::{Context, SHA256};
 use tempfile::TempDir;
 
@@ -36,7 +37,7 @@ impl PlainFile {
     pub(crate) fn examine(relative: &str, path: &Path) -> Result<Self> {
         refuse_others(path)?;
         let times = parts(path).filter_map(|(_, found)| found.modified().ok());
-        let modified = humantime::format_rfc3339_seconds(times.fold(SystemTime::UNIX_EPOCH, SystemTime::max));
+        let modified = rfc3339(times.fold(SystemTime::UNIX_EPOCH, SystemTime::max));
         let size = indicatif::BinaryBytes(parts(path).map(|(_, found)| found.len()).sum());
         Ok(Self {
             relative: relative.to_owned(),

@@ -1,13 +1,14 @@
 //! The log on stderr: with times for people, with levels for systemd's journal, which has times of its own.
 
 use std::sync::OnceLock;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use log::{Level, LevelFilter, Log, Metadata, Record};
 
 use super::stderr;
 use super::systemd::is_journal;
 use crate::output::for_terminal;
+use crate::timestamps::rfc3339;
 
 static RENAMED: OnceLock<[String; 2]> = OnceLock::new();
 
@@ -73,8 +74,7 @@ fn write(level: Level, message: &str) {
     let line = if journal {
         format!("<{priority}>{message}\n")
     } else {
-        let now = humantime::format_rfc3339_millis(SystemTime::now().max(UNIX_EPOCH));
-        format!("{now} {level}: {message}\n")
+        format!("{} {level}: {message}\n", rfc3339(SystemTime::now()))
     };
     stderr::write(line);
 }

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use dqlitepy_backup::time_arguments::plain_duration;
+use dqlitepy_base::durations;
 use dqlitepy_base::terminal::warn;
 use dqlitepy_common::secret;
 use dqlitepy_common::setting::{oddity, unwrapped, with_home};
@@ -191,10 +192,10 @@ fn refusal(kind: Kind, written: &str, mistake: &str) -> String {
 
 /// Converts a duration such as "5s" to a number of `unit`.
 fn time(value: &str, unit: Duration) -> Result<String, String> {
-    // The crate reads "5M" as five months, which is more likely a mistyped "5m".
+    // "5M" would be five months, but is more likely a mistyped "5m".
     let plain = plain_duration(value);
-    let duration = humantime::parse_duration(&plain).ok().filter(|_| !plain.contains('M'));
-    let step = humantime::format_duration(unit);
+    let duration = durations::parse(&plain).filter(|_| !plain.contains('M'));
+    let step = durations::format(unit);
     match duration.map(|duration| duration.as_nanos()) {
         Some(nanos) if nanos.is_multiple_of(unit.as_nanos()) => Ok((nanos / unit.as_nanos()).to_string()),
         Some(_) => Err(format!("{value:?} is not a multiple of {step}")),

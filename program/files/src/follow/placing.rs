@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use dqlitepy_base::timestamps::rfc3339;
 use dqlitepy_folder::protocol::{TEMPORARY_PREFIX, is_hot_journal};
 use tempfile::TempPath;
 
@@ -43,9 +44,7 @@ pub(super) struct Placing<'a> {
 
 impl<'a> Placing<'a> {
     pub(super) fn new(replica: &'a mut Replica, standing: Standing) -> Self {
-        let time = humantime::format_rfc3339_millis(SystemTime::now())
-            .to_string()
-            .replace(['-', ':'], "");
+        let time = rfc3339(SystemTime::now()).replace(['-', ':'], "");
         Self {
             replica,
             standing,

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args, ValueEnum};
+use dqlitepy_base::durations;
 use dqlitepy_serve::ServerOptions;
 
 use super::check::Check;
@@ -52,7 +53,7 @@ pub struct Run {
     #[arg(long, value_name = "DIR")]
     pub(super) attach: Option<PathBuf>,
     /// How long a deleted database can be brought back
-    #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = duration)]
     pub(super) keep_deleted: Duration,
     /// At the first start, import the files of the host with this address where the hosts' files differ
     #[arg(long, value_name = "ADDRESS")]
@@ -113,8 +114,12 @@ impl InstanceOptions {
     }
 }
 
+fn duration(text: &str) -> Result<Duration, &'static str> {
+    durations::parse(text).ok_or("write a time with its unit, such as 12h or 7d")
+}
+
 fn timeout(text: &str) -> Result<Duration, &'static str> {
-    let time = humantime::parse_duration(text).ok().filter(|time| time.as_secs() >= 1);
+    let time = durations::parse(text).filter(|time| time.as_secs() >= 1);
     time.ok_or("write a time of at least 1s with its unit, such as 30s or 5m")
 }
 

@@ -5,6 +5,7 @@ use std::env;
 use std::ffi::OsStr;
 use std::path::Path;
 
+use dqlitepy_base::durations;
 use dqlitepy_base::failure::Result;
 use dqlitepy_cluster::Note;
 use dqlitepy_folder::Patterns;
@@ -21,7 +22,7 @@ pub(super) fn publish(server: &Server<'_>, options: &Run, folder: &Path) -> Resu
     server.service.edit_note(|note| {
         note.set("files", files.canonical());
         note.set("except", except.canonical());
-        note.set("keep-deleted", humantime::format_duration(options.keep_deleted));
+        note.set("keep-deleted", durations::format(options.keep_deleted));
         note.set("mount", options.mount);
         // Other hosts may run different programs on purpose, or have a shell's variables.
         if options.instance.one_instance && options.node.service {
