@@ -8,31 +8,48 @@ import sys
 
 import pytest
 from support import ROOT
-from support.parts import ALWAYS_IN_CI, PARTS
+from support.parts import PARTS
 
 pytestmark = pytest.mark.needs("git")
 
 PLUGIN = """
 import json, pathlib
-from support.selection import homes, times_of
+from support.selection import home_of, times_of
+collected = []
+def pytest_itemcollected(item):
+    collected.append(item)
 def pytest_collection_finish(session):
-    cases = [(it.nodeid, home, *times_of(it), bool(it.get_closest_marker("alone"))) for it, home in homes(session.items).items()]
+    in_ci = set(session.items)
+    cases = [
+        dict(name=it.nodeid, in_ci=it in in_ci, home=home_of(it), marks=[m.name for m in it.iter_markers()], **times_of(it)._asdict())
+        for it in collected
+    ]
     pathlib.Path(__file__).with_name("cases").write_text(json.dumps(cases))
 """
+# With these recorded processor seconds of Python cases, .ci/run takes about an hour on two cores.
+CI_SECONDS = 3800
 
 
-def test_each_case_has_a_place_and_each_place_has_time_for_its_cases(tmp_path):
-    (tmp_path / "lister.py").write_text(PLUGIN)
-    command = [sys.executable, "-m", "pytest", "--collect-only", "-qq", "-p", "lister"]
-    subprocess.run(command, cwd=ROOT, env=os.environ | {"PYTHONPATH": f"{tmp_path}:{os.environ['PYTHONPATH']}"}, check=True)
-    cases = json.loads((tmp_path / "cases").read_text())
+@pytest.fixture(scope="module")
+def cases(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("cases")
+    (folder / "lister.py").write_text(PLUGIN)
+    command = [sys.executable, "-m", "pytest", "--collect-only", "-qq", "-p", "lister", "--part", "ci"]
+    subprocess.run(command, cwd=ROOT, env=os.environ | {"PYTHONPATH": f"{folder}:{os.environ['PYTHONPATH']}"}, check=True)
+    return json.loads((folder / "cases").read_text())
+
+
+def test_only_a_mark_takes_a_case_out_of_ci(cases):
+    assert [it["name"] for it in cases if it["in_ci"] == ("long" in it["marks"])] == []
+
+
+def test_each_case_has_a_place_and_each_place_has_time_for_its_cases(cases):
     with_files = [name for name, part in PARTS.items() if part.cases != "$"]
-    assert {home for _, home, *_ in cases} == {"ci", "upgrade", *with_files}
-    in_ci = {name: processor for name, home, _, processor, _ in cases if home == "ci"}
-    assert [start for start in ALWAYS_IN_CI if not any(name.startswith(start) for name in in_ci)] == []
-    assert sum(in_ci.values()) < 1000, "CI would exceed 50 minutes. What to do: lower CI in durations.py"
+    assert {it["home"] for it in cases} == {"ci", "upgrade", *with_files}
+    in_ci = sum(it["processor"] for it in cases if it["in_ci"])
+    assert in_ci < CI_SECONDS, "CI would exceed 60 minutes. What to do: share set-ups, and then mark the slowest cases `long`"
     for name, part in PARTS.items():
-        own = [case[2:] for case in cases if case[1] == name]
+        own = [(it["wall"], it["processor"], "alone" in it["marks"]) for it in cases if it["home"] == name]
         seconds = sum(wall if is_alone else max(wall / part.workers, processor / 2) for wall, processor, is_alone in own)
         print(f"{name}: {len(own)} cases, {seconds / 60:.0f} minutes")
         assert seconds < 40 * 60, f"What to do: divide the part {name}"
@@ -40,7 +57,8 @@ def test_each_case_has_a_place_and_each_place_has_time_for_its_cases(tmp_path):
 
 # A repository with the real runner and harness, two small parts, and nothing to build.
 PROJECT = {
-    **dict.fromkeys(("scripts/cargo", "scripts/fetch-tools", "program/cli/build"), "#!/bin/sh"),
+    **dict.fromkeys(("scripts/cargo", "scripts/fetch-tools", "scripts/fetch-cargo-deny", "program/cli/build"), "#!/bin/sh"),
+    "scripts/audit": '#!/bin/sh\nexit "${AUDIT-0}"',
     **dict.fromkeys(("build/bin/python3", "target/release/libdqlitepy.so", "tests/support/__init__.py"), ""),
     "build/venv/bin/python": f'#!/bin/sh\nexec "{sys.executable}" "$@"',
     "Cargo.toml": 'version = "1.2.3"',
@@ -79,5 +97,7 @@ def test_only_a_part_that_has_passed_has_a_line(tmp_path, fault):
         return code, *(line[0] for line in lines)
 
     assert check("nothing") == check(PYTEST_ADDOPTS="-k long") == (2,)
-    assert check() == check(FAULT=fault) == (0, "run", "library")
+    assert check(AUDIT="1") == (1,)
+    assert check() == check(FAULT=fault) == check(AUDIT="77") == (0, "run", "library")
+    assert check(AUDIT="1") == (1, "run", "library")
     assert check("run", FAULT=fault) == (1, "library")

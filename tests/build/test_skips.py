@@ -35,7 +35,7 @@ def test_a_ruby_without_its_gem_is_a_skip_that_only_ci_refuses(tmp_path):
         ("wheel: skipped, the reason is above", True),
         ("== style of C: skipped, the reason is above", True),
         ("turn: skip wakeups: a benchmark: make bench-counts", False),
-        ("SKIPPED [2] tests/cluster/test_doubt.py:9: DQLITEPY_EARLIER_PROGRAM names no earlier release", False),
+        ("SKIPPED [2] tests/library/test_cgroup.py:9: swap would add to the limit", False),
         ("basic: 7 passed, 0 failed, 0 skipped", False),
     ],
     ids=range(7),

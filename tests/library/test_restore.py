@@ -337,6 +337,7 @@ def test_a_member_of_go_dqlite_replicates_a_restore_unless_it_could_not_start_ag
     assert content(tmp_path / "out.db") == content(tmp_path / "in.db")
 
 
+@pytest.mark.long
 @pytest.mark.skipif("RESTORE_MEGABYTES" not in os.environ, reason="RESTORE_MEGABYTES=3000 takes minutes and 12 GB of disk")
 def test_gigabytes_out_and_in(db, tmp_path):
     source = large_file(tmp_path / "in.db", int(os.environ["RESTORE_MEGABYTES"]))

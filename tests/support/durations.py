@@ -1,4 +1,4 @@
-"""Reads the recorded times of all Python and C cases, and decides which are too costly for `make test` and for CI.
+"""Reads the recorded times of all Python and C cases, and decides which are too costly for `make test`.
 
 python durations.py                prints the costly cases
 python durations.py RECORD...      takes the times of these records (records.py) into durations.txt
@@ -20,7 +20,6 @@ class Times(NamedTuple):
 QUICK = Times(wall=6.0, processor=0.15)
 # `make test` takes the cheapest parameters of a function, and others only up to these processor seconds.
 FURTHER_PARAMETERS = 0.03
-CI = Times(wall=15.0, processor=0.25)
 # A file without such a case still gives its cheapest one, unless that exceeds these times.
 CHEAPEST = Times(wall=30.0, processor=2.0)
 
@@ -30,8 +29,8 @@ def read(record: Path = FILE) -> dict[str, Times]:
     return {name: Times(float(wall), float(processor)) for wall, processor, name in lines}
 
 
-def costly(names: Iterable[str], times: dict[str, Times], cheap: Times = QUICK) -> set[str]:
-    """Returns the cases that a run of the cheap ones leaves out. A case without a recorded time is never among them."""
+def costly(names: Iterable[str], times: dict[str, Times]) -> set[str]:
+    """Returns the cases that `make test` leaves to CI. A case without a recorded time is never among them."""
 
     def is_within(name: str, limit: Times) -> bool:
         return times[name].wall <= limit.wall and times[name].processor <= limit.processor
@@ -42,7 +41,7 @@ def costly(names: Iterable[str], times: dict[str, Times], cheap: Times = QUICK) 
     found: set[str] = set()
     for cases in files.values():
         cases.sort(key=lambda name: (times[name].processor, name))
-        chosen = [name for name in cases if is_within(name, cheap)] or [name for name in cases if is_within(name, CHEAPEST)][:1]
+        chosen = [name for name in cases if is_within(name, QUICK)] or [name for name in cases if is_within(name, CHEAPEST)][:1]
         found |= set(cases) - set(chosen)
     return found
 

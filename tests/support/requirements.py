@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from .releases import EARLIER, EARLIER_PROGRAM
 from .rights import rights_for
 from .tools import BASIC, HAS_ONLY_BASIC, LEFT_OUT, is_probe, need
 
@@ -37,6 +38,8 @@ def checked_commands() -> Iterator[None]:
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
+    if item.get_closest_marker("earlier_release") and not (EARLIER and EARLIER_PROGRAM):
+        pytest.skip("CLUSTER_EARLIER_LIBRARY and DQLITEPY_EARLIER_PROGRAM must name the files of scripts/build-released")
     for marker in item.iter_markers("needs"):
         need(*marker.args)
 

@@ -9,13 +9,11 @@ from pathlib import Path
 import pytest
 
 from . import durations
-from .parts import ALWAYS_IN_CI, PARTS, part_of
+from .parts import PARTS, part_of
 from .paths import ROOT
 from .tools import is_optional
 
 UNKNOWN_LONG = durations.Times(wall=30.0, processor=5.0)
-# scripts/test sets them to the build of scripts/build-released.
-RELEASED_BUILD = re.compile("CLUSTER_EARLIER_LIBRARY|DQLITEPY_EARLIER_PROGRAM")
 RECORDED = durations.read()
 NAME = pytest.StashKey[str]()
 
@@ -29,6 +27,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_itemcollected(item: pytest.Item) -> None:
     item.stash[NAME] = item.nodeid  # before xdist appends the group
+    if item.get_closest_marker("earlier_release"):
+        item.add_marker("long")
 
 
 def function_of(node_id: str) -> str:
@@ -56,46 +56,32 @@ def is_test_of_a_fix(item: pytest.Item, named: set[str]) -> bool:
     return function_of(item.nodeid) in named or item.nodeid.partition("::")[0] in named
 
 
-def needs_released_build(item: pytest.Item) -> bool:
-    """Such a test names its variable in the reason for which it would be skipped."""
-    return any(RELEASED_BUILD.search(mark.kwargs.get("reason", "")) for mark in item.iter_markers("skipif"))
-
-
 def choose(config: pytest.Config, items: list[pytest.Item], choice: str, is_meant: Callable[[pytest.Item], bool]) -> None:
     left_out = {item for item in items if is_meant(item) != (choice == "only")}
     config.hook.pytest_deselected(items=list(left_out))
     items[:] = [item for item in items if item not in left_out]
 
 
-def homes(items: list[pytest.Item]) -> dict[pytest.Item, str]:
-    """Returns "ci" or the name of a part for each case."""
-    short = {item for item in items if not item.get_closest_marker("long")}
-    costly = durations.costly((item.stash[NAME] for item in short), RECORDED, durations.CI)
-
-    def home(item: pytest.Item) -> str:
-        if needs_released_build(item):
-            return "upgrade"
-        name = item.stash[NAME]
-        is_wanted = name not in costly or name.startswith(ALWAYS_IN_CI) or item.get_closest_marker("smoke")
-        return "ci" if item in short and is_wanted else part_of(name)
-
-    return {item: home(item) for item in items}
+def home_of(item: pytest.Item) -> str:
+    """Returns "ci" or the name of a part. Only a mark takes a case out of CI."""
+    if item.get_closest_marker("earlier_release"):
+        return "upgrade"
+    return part_of(item.stash[NAME]) if item.get_closest_marker("long") else "ci"
 
 
 def choose_part(config: pytest.Config, items: list[pytest.Item], part: str) -> None:
-    found = homes(items)
     if part == "seeds":
         random = {path for path in {item.path for item in items} if "chosen_seed(" in path.read_text()}
-        choose(config, items, "only", lambda item: found[item] == "ci" and item.path in random)
+        choose(config, items, "only", lambda item: home_of(item) == "ci" and item.path in random)
     else:
-        choose(config, items, "only", lambda item: found[item] == part)
+        choose(config, items, "only", lambda item: home_of(item) == part)
 
 
 def choose_quick(config: pytest.Config, items: list[pytest.Item]) -> None:
     def needs_more(item: pytest.Item) -> bool:
         tools = [tool for mark in item.iter_markers("needs") for tool in mark.args]
         is_marked = any(map(item.get_closest_marker, ("long", "alone")))
-        return is_marked or needs_released_build(item) or any(map(is_optional, tools))
+        return is_marked or any(map(is_optional, tools))
 
     choose(config, items, "without", needs_more)
     costly = durations.costly((item.stash[NAME] for item in items), RECORDED)
