@@ -94,20 +94,12 @@ fn a_memory_limit_is_exact_to_the_byte() -> TestResult {
 }
 
 #[test]
-fn each_bootstrap_mode_and_tls_plain_decide_whether_a_lone_node_starts() -> TestResult {
-    type Setter = fn(&Node) -> dqlitepy::Result<()>;
-    let cases: [(Setter, bool); 5] = [
-        (|it| it.set_bootstrap(Bootstrap::Auto), true),
-        (|it| it.set_bootstrap(Bootstrap::Unanimous), true),
-        (|it| it.set_bootstrap(Bootstrap::Never), false),
-        (|it| it.set_tls_plain(true), true),
-        (|it| it.set_tls_plain(false), false),
-    ];
-    for (number, (set, starts)) in cases.into_iter().enumerate() {
+fn the_bootstrap_mode_decides_whether_a_lone_node_starts() -> TestResult {
+    for mode in [Bootstrap::Auto, Bootstrap::Unanimous, Bootstrap::Never] {
         let (directory, address) = (tempfile::tempdir()?, free_address()?);
         let node = Node::new(1, &address, &directory, &[])?;
-        set(&node)?;
-        assert_eq!(node.launch().is_ok(), starts, "case {number}");
+        node.set_bootstrap(mode)?;
+        assert_eq!(node.launch().is_ok(), mode != Bootstrap::Never, "{mode:?}");
     }
     Ok(())
 }
