@@ -190,10 +190,7 @@ def test_an_earlier_release_judges_damage_alike(copy, tmp_path, address):
         2 * CASE_COUNT,
     )
     for ours, theirs in zip(run(*arguments), run(*arguments, variables={"DQLITEPY_LIBRARY": earlier}), strict=True):
-        if "take a new id" in ours.get("error", ""):  # 0.9 takes a new id silently
-            assert "cluster-id" in ours["damaged"] and ours["unchanged"], ours
-        else:
-            assert ours.get("rows") == theirs.get("rows"), (ours, theirs)
+        assert ours.get("rows") == theirs.get("rows"), (ours, theirs)
 
 
 def rows_of(node):

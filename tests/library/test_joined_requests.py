@@ -156,7 +156,7 @@ def random_sets(dice):
     return [[dice.randrange(500)] for _ in range(dice.choice([1, 2, 5]))]
 
 
-def play(seed, address, proxy, cuts=True):
+def play(seed, address, proxy):
     """The other writer only causes conflicts that can be resolved, so each error that SQLite lacks is needless."""
     dice, before = random.Random(chosen_seed(seed)), [metric("replays"), metric("resolved_conflicts")]
     with ExitStack() as stack:
@@ -170,9 +170,9 @@ def play(seed, address, proxy, cuts=True):
             model.executescript(SCHEMA)
         stack.callback(setattr, proxy, "countdowns", [])
         for _ in range(400):
-            proxy.countdowns = [dice.randrange(10)] if dice.random() < 0.4 and cuts else []
+            proxy.countdowns = [dice.randrange(10)] if dice.random() < 0.4 else []
             step(dice, *dice.choice(sides))
-    assert (metric("replays") > before[0] + 5 or not cuts) and metric("resolved_conflicts") > before[1] + 5
+    assert metric("replays") > before[0] + 5 and metric("resolved_conflicts") > before[1] + 5
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, SEEDS))])
@@ -187,5 +187,4 @@ def test_random_transactions_with_an_earlier_leader(tmp_path):
         leader = cluster[1]
         leader.library, leader.address = os.environ["CLUSTER_EARLIER_LIBRARY"], as_distant(proxy.address)
         leader.bind = leader.options["bind_address"] = proxy.target
-        # That leader cannot tell who has committed since a lost connection, so a writer is not replayed (test_random_replays.py).
-        play(0, leader.start().address, proxy, cuts=False)
+        play(0, leader.start().address, proxy)

@@ -262,7 +262,7 @@ def test_killed_leaders(tmp_path, seed):
 @pytest.mark.long
 @needs_earlier
 @pytest.mark.parametrize("libraries", ["old old", "old new", "new old"])
-def test_an_earlier_leader_replays_only_transactions_without_the_lock(tmp_path, libraries):
+def test_a_writer_is_replayed_beside_an_earlier_release(tmp_path, libraries):
     with voters(tmp_path, 1) as members, ExitStack() as stack:
         node = members[1]
         first, second = ({"old": EARLIER, "new": node.library}[word] for word in libraries.split())
@@ -278,8 +278,5 @@ def test_an_earlier_leader_replays_only_transactions_without_the_lock(tmp_path, 
         reader.executescript("BEGIN; SELECT * FROM t")
         restart(second)
         assert reader.execute("SELECT a FROM t").fetchall() == [(7,)]
-        with pytest.raises(libdqlitepy.TransactionLostError, match=r"cannot tell.*run_transaction"):
-            writer.execute("COMMIT")
-        writer.rollback()
-        writer.run_transaction(lambda db: db.execute("UPDATE t SET a = a + 1"))
-        assert writer.execute("SELECT a FROM t").fetchall() == [(8,)]
+        writer.execute("COMMIT")
+        assert writer.execute("SELECT a FROM t").fetchall() == []

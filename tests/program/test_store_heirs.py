@@ -424,6 +424,7 @@ def test_an_option_that_was_left_in_place_drops_no_writes(node: Cluster, folder:
 @pytest.mark.skipif("DQLITEPY_EARLIER_PROGRAM" not in os.environ, reason="DQLITEPY_EARLIER_PROGRAM names no earlier release")
 def test_members_of_two_releases_share_the_store(folder: Folder, tmp_path: Path) -> None:
     earlier = Path(os.environ["DQLITEPY_EARLIER_PROGRAM"])
+    subprocess.run([earlier, "backup", "--create", folder.name], check=True, timeout=60)
     with Cluster(tmp_path, 3, node=Server) as cluster:
         for member in cluster.nodes:
             member.arguments = ("--restore-from", folder.name, "--backup", folder.name, "--require-tls", "no")

@@ -11,7 +11,7 @@ from support import PROGRAM, wait_until
 
 from .file_hosts import ANNOUNCED, active, script, start, stored_paths, tree
 from .hosts import execute
-from .releases import EARLIER, with_program
+from .releases import EARLIER
 
 # After each commit the folder has one file, which bears the number in app.db or the next. other.db has that number or the last.
 COUNTING = """
@@ -97,7 +97,7 @@ def test_an_idle_database_in_a_backup_without_cycles_brings_no_old_deletion_back
 def test_the_store_and_the_cluster_of_an_earlier_release(hosts, tmp_path):
     host = hosts(1)[1]
     words = host.run_words(("--one-instance", "--files", "*", "--backup", tmp_path / "old"), ANNOUNCED)
-    host.spawn_command(*with_program(EARLIER, words))
+    host.spawn_command(EARLIER, *words[1:])
     work = "touch 7; for name in app other; do sqlite3 $name.db 'CREATE TABLE t AS SELECT 7 AS a'; done"
     execute(EARLIER, "run", "--attach", active(host).dir, "--", "sh", "-ec", work, cwd=host.folder)
     execute(PROGRAM, "backup", host.dir, tmp_path / "new")

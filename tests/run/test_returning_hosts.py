@@ -27,7 +27,7 @@ from .file_hosts import (
 )
 from .file_pairs import both_ways, kill, start_pair
 from .hosts import execute
-from .releases import EARLIER, with_program
+from .releases import EARLIER
 
 LEASE = "6s"
 
@@ -264,6 +264,6 @@ def test_edits_of_a_stopped_host_outlast_an_upgrade_and_a_downgrade(host):
     words = host.run_words(("--one-instance", "--files", "*"), ANNOUNCED)
     for step, program in enumerate([EARLIER, PROGRAM, EARLIER, PROGRAM]):
         (host.folder / "settings").write_text(str(step))
-        host.spawn_command(*with_program(program, words))
+        host.spawn_command(program, *words[1:])
         assert texts(active(host)) == {"settings": str(step)}
         host.stop()

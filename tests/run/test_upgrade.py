@@ -13,7 +13,7 @@ from support.slow_links import SlowLinks, why_no_slow_links
 from .file_hosts import active, stored, switch
 from .hosts import IDLE, Host, execute, plain_database, plain_rows
 from .recipes import wait_slowly
-from .releases import EARLIER, with_program
+from .releases import EARLIER
 
 pytestmark = pytest.mark.skipif(not EARLIER, reason="DQLITEPY_EARLIER_PROGRAM does not name the program of an earlier release")
 
@@ -160,7 +160,7 @@ def test_a_service_is_upgraded_under_load_without_an_error(hosts, tmp_path, way,
     def start(host, program):
         service = (sys.executable, "-S", Path(__file__).with_name("uploading_program.py"), host.folder, load)
         words = host.run_words((*way, "--one-instance", "--lease", "30s", "--files", "*"), service)
-        host.spawn_command(*with_program(program, words))
+        host.spawn_command(program, *words[1:])
         return host
 
     def acknowledged():
@@ -204,59 +204,3 @@ def test_a_service_is_upgraded_under_load_without_an_error(hosts, tmp_path, way,
     assert last.sql("app.db", "PRAGMA integrity_check") == ["ok"]
     files = [host.folder / row for host in cluster.nodes for row in rows]
     wait_slowly(lambda: all(file.exists() and file.read_text() == file.name * 200 for file in files), 60, "all files")
-
-
-# Checks the files of all rows, and then adds more. `log` and `table` begin in format 1, and are patched in format 2.
-UPLOADER = """
-import os, sqlite3, sys, time
-from pathlib import Path
-os.chdir(sys.argv[1])
-db = sqlite3.connect("app.db", isolation_level=None, timeout=60)
-count, = db.execute("PRAGMA user_version").fetchone()
-for n in range(count):
-    found = [Path(name).read_bytes()[at:][:8] for name, at in [(str(n), 0), ("log", n * 999), ("table", n * 8)]]
-    assert found == [b"%8d" % n] * 3
-print("the instance runs")
-for n in range(count, 5000):
-    for name, at in [(str(n), 0), ("log", n * 999), ("table", n * 8), ("table", 50000)]:
-        os.pwrite(file := os.open(name, os.O_WRONLY | os.O_CREAT), b"%8d" % n, at)
-        os.close(file)
-    db.execute(f"PRAGMA user_version = {n + 1}")
-    print("committed")
-    time.sleep(0.1)
-"""
-
-
-@pytest.mark.needs("fuse")
-def test_an_upgraded_host_follows_format_1_and_migrates_it_for_all(hosts):
-    cluster = hosts(3)
-    one, two, upgraded = cluster.nodes
-
-    def start(host, program):
-        options = ("--one-instance", "--lease", "30s", "--mount", "--files", "*", "--import-from", one.address)
-        host.spawn_command(program, *host.run_words(options, (sys.executable, "-uc", UPLOADER, host.folder))[1:])
-        return host
-
-    def format_under_load(host):
-        goal = host.log().count("committed") + 12
-        wait_slowly(lambda: host.log().count("committed") > goal, 60, host.log)
-        return int(*stored(host, "SELECT format FROM state"))
-
-    # 0.9 stays in format 1 if a member is silent when the program starts.
-    for host in cluster.nodes:
-        host.spawn_command(EARLIER, *host.run_words([], IDLE)[1:])
-    for host in cluster.nodes:
-        host.ready()
-    cluster.wait_for_voters()
-    for host in reversed(cluster.nodes):
-        host.kill()
-    first = active(*[host.ready() for host in [start(host, EARLIER) for host in (one, two)]])
-    assert format_under_load(first) == 1
-    start(upgraded, PROGRAM).ready()
-    later = upgraded.folder / str(first.log().count("committed") + 5)
-    wait_slowly(later.exists, 60, upgraded.log)
-    assert format_under_load(first) == 1
-    cluster.wait_for_voters()
-
-    assert [format_under_load(switch(host)) for host in (upgraded, one, two, upgraded)] == [2] * 4
-    assert not any(re.search("AssertionError|FileNotFoundError", log.read_text()) for log in cluster.work.glob("node*.log"))

@@ -87,8 +87,6 @@ def test_no_write_is_lost_and_the_program_gets_no_error(site, option, probe):
     upgrade = with_line(upgrade, "apt install", installation("present"))
     if probe == "readyz":
         upgrade = with_line(upgrade, "until", "until curl -sf 127.0.0.1:9090/readyz; do sleep 0.1; done")
-    if option:
-        upgrade = f"sed -i '1i mount = false' /etc/dqlitepy/dqlitepy.toml\n{upgrade}"
 
     first, *_ = site.add(1, 2, 3)
     last = site.set_up(f"{option} --backup /shared/store", f"sh -eu /shared/service {FOLDER}")
