@@ -667,7 +667,6 @@ typedef int (*dqlitepy_progress_callback)(void *data, uint64_t done, uint64_t to
 
 /**
  * A run of consecutive pages from one state of a database. Pages have 4096 bytes and are numbered from 1.
- *
  */
 typedef struct {
   /**

@@ -10,7 +10,6 @@ use crate::ffi::{args, dqlitepy_handle, object};
 use crate::pages::{PAGE_SIZE, Version};
 
 /// A run of consecutive pages from one state of a database. Pages have 4096 bytes and are numbered from 1.
-///
 #[repr(C)]
 pub struct dqlitepy_page_run {
     /// The size of this struct in bytes. Later versions may add members at its end.
