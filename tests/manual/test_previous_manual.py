@@ -1,4 +1,4 @@
-"""Each sample of the previous release's manual works with the present product, or fails at once and has a step in the changelog.
+"""Each sample of the previous release's manual works with the present product, or fails at once and has an upgrade step.
 
 That release's own tests run the samples, with its header and its examples. Its commands that start members run here.
 """
@@ -16,15 +16,9 @@ from support.releases import needs_earlier
 
 pytestmark = [pytest.mark.long, needs_earlier, pytest.mark.needs("git", "root", "fuse", "networks")]
 
-# For each refusal: its message, the pages whose commands get it, and the changelog's step as a change of such a command.
-BREAKS = {
-    "has no certificate": (
-        "backup clusters containers programs run storage",
-        ("dqlitepy ", "DQLITEPY_REQUIRE_TLS=no dqlitepy "),
-    ),
-    "--files needs --mount or --no-mount": ("programs", ("--files ", "--no-mount --files ")),
-    "backup --create": ("backup containers programs", ("true", "dqlitepy backup --create store")),
-}
+# For each refusal: its message, the pages whose commands get it, and the upgrade step as a change of such a command.
+# An entry looks like "has no certificate": ("run storage", ("dqlitepy ", "DQLITEPY_REQUIRE_TLS=no dqlitepy ")).
+BREAKS = {}
 # The previous release's tests that take their code from its manual or its examples. Cargo would build the recipe for Rust in
 # a folder that the present tests use too.
 SAMPLES = [
@@ -34,6 +28,8 @@ SAMPLES = [
     "tests/manual/test_binding_examples.py -k test_transactions_outlive",
     "tests/extension/test_recipes.py -k test_recipe[ --deselect tests/extension/test_recipes.py::test_recipe[Rust]",
     "bindings/python/tests/test_document.py",
+    "bindings/go/tests/test_go.py -k sample_of_the_guide",
+    "bindings/node/tests/test_node.py -k samples_of_the_guide",
     "tests/program/test_total_loss.py -k recipe_for_serve",
     "tests/program/test_backup.py -k manual",
 ]
@@ -53,20 +49,23 @@ test -e ran
 
 @pytest.fixture(scope="module")
 def previous(tmp_path_factory):
-    """The previous release's sources, with the present library, program and wheel."""
+    """The previous release's sources, with the present library, program, wheel, and packages for Go and Node.js."""
     tree = tmp_path_factory.mktemp("previous")
     commit = os.path.basename(subprocess.check_output([ROOT / "scripts/build-released", "--folder"], text=True).strip())
     subprocess.run(["tar", "-xC", tree], input=subprocess.check_output(["git", "archive", commit], cwd=ROOT), check=True)
-    shutil.rmtree(tree / "bindings/python/libdqlitepy")
+    for package in list((tree / "bindings/python").glob("libdqlitepy*")):
+        shutil.rmtree(package)
     for package in (ROOT / "bindings/python").glob("libdqlitepy*"):
         shutil.copytree(package, tree / "bindings/python" / package.name)
+    # These helpers install the packages from ROOT.
+    for helper in (tree / "tests/support/go.py", tree / "tests/support/nodejs.py"):
+        text, count = re.subn(r"^PACKAGE = ", f"ROOT = Path({str(ROOT)!r})\nPACKAGE = ", helper.read_text(), flags=re.MULTILINE)
+        assert count == 1
+        helper.write_text(text)
     copy_dqlitepy(tree / "bindings/python/dqlitepy")
     (tree / "build").symlink_to(ROOT / "build")
     (tree / "target").mkdir()
     (tree / "target/release").symlink_to(LIBRARY.parent)
-    # The tutorial would wait forever for its refused hosts, so it gets its step first.
-    tutorial = tree / "docs/using/tutorial.md"
-    tutorial.write_text(tutorial.read_text().replace(*BREAKS["--files needs --mount or --no-mount"][1]))
     return tree
 
 
@@ -118,7 +117,9 @@ def start(script, folder):
 def test_its_commands_start_members_or_name_a_step_that_suffices(previous, tmp_path):
     refused = {message: set() for message in BREAKS}
     for page, command in starts_of_members(previous):
-        script, steps = f"true\n{command}", dict(BREAKS)
+        # The pages say to create the store before the first deployment.
+        preparation = "dqlitepy backup --create store" if "--restore-from" in command else "true"
+        script, steps = f"{preparation}\n{command}", dict(BREAKS)
         while (errors := start(script, tmp_path / "hosts")) is not None:
             message = next((it for it in steps if it in errors), None)
             assert message, f"{page}: {script}\n{errors}"
@@ -126,5 +127,5 @@ def test_its_commands_start_members_or_name_a_step_that_suffices(previous, tmp_p
             old, new = steps.pop(message)[1]
             script = new.join(script.rsplit(old, 1))
     assert {message: " ".join(sorted(pages)) for message, pages in refused.items()} == {it: BREAKS[it][0] for it in BREAKS}
-    breaks = (ROOT / "CHANGELOG.md").read_text().split("\n### ")[1]
-    assert [message for message in BREAKS if message not in breaks] == []
+    page = (ROOT / "docs/operating/upgrade-steps.md").read_text()
+    assert [message for message in BREAKS if message not in page.split("\n## ")[1]] == []
