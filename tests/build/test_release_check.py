@@ -21,7 +21,8 @@ def pytest_itemcollected(item):
 def pytest_collection_finish(session):
     in_ci = set(session.items)
     cases = [
-        dict(name=it.nodeid, in_ci=it in in_ci, home=home_of(it), marks=[m.name for m in it.iter_markers()], **times_of(it)._asdict())
+        dict(name=it.nodeid, in_ci=it in in_ci, home=home_of(it), marks=[mark.name for mark in it.iter_markers()])
+        | times_of(it)._asdict()
         for it in collected
     ]
     pathlib.Path(__file__).with_name("cases").write_text(json.dumps(cases))

@@ -1,12 +1,12 @@
 """The identity of a cluster: after a recovery, in a drill, with stale names, and across versions."""
 
-import os
 import shutil
 from pathlib import Path
 
 import pytest
 from support import wait_until
 from support.program import addresses
+from support.releases import EARLIER_PROGRAM, needs_earlier
 
 from .hosts import WAIT
 
@@ -174,9 +174,9 @@ def test_a_cluster_of_an_earlier_version_gets_one_id_and_keeps_it(site):
 
 
 @pytest.mark.long
-@pytest.mark.skipif("DQLITEPY_EARLIER_PROGRAM" not in os.environ, reason="DQLITEPY_EARLIER_PROGRAM names no earlier build")
+@needs_earlier
 def test_members_are_upgraded_and_downgraded_one_by_one(site):
-    old = Path(os.environ["DQLITEPY_EARLIER_PROGRAM"])
+    old = Path(EARLIER_PROGRAM)
     hosts = site.add("a", "b", "c")
     for host in hosts:
         host.serve(hosts, program=old)

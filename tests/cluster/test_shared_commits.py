@@ -5,7 +5,6 @@ Every answer is compared with the final ledger. tellers.py is the program of its
 
 import errno
 import json
-import os
 import random
 from collections import Counter, defaultdict
 from contextlib import ExitStack, closing, suppress
@@ -14,6 +13,7 @@ from types import SimpleNamespace
 import pytest
 from run.distant import Program
 from support import ROOT, wait_until
+from support.releases import EARLIER, needs_earlier
 from support.seeds import chosen_seed
 from support.slow_flush import SlowFlush
 from support.slow_links import SlowLinks, why_no_slow_links
@@ -24,7 +24,6 @@ from .tellers import ACCOUNTS, SCHEMA, VIEW
 pytestmark = pytest.mark.needs("networks")
 HOSTS = (1, 2, 3)
 EARLY, ORDINARY = ["whole", "pipelined"], ["plain", "extension"]
-EARLIER = os.environ.get("CLUSTER_EARLIER_LIBRARY")
 
 
 class Bank:
@@ -221,7 +220,7 @@ def test_each_fault_in_each_mix(bank):
 
 
 @pytest.mark.long
-@pytest.mark.skipif(not EARLIER, reason="CLUSTER_EARLIER_LIBRARY names no earlier release")
+@needs_earlier
 def test_with_a_member_of_an_earlier_release(bank):
     bank.open(old_hosts=[1])
     for fault in 2 * ["fence", "kill", "kill", "cut"]:

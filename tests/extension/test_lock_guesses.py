@@ -14,6 +14,7 @@ import libdqlitepy
 import pytest
 from support import wait_until
 from support.harness import Cluster
+from support.releases import EARLIER, needs_earlier
 from support.seeds import chosen_seed
 
 from .hosts import Host, connect, marker, one
@@ -142,10 +143,10 @@ def test_a_frozen_reader_yields_to_a_session(node, path, other, is_locked):
 
 
 @pytest.mark.long
-@pytest.mark.skipif("CLUSTER_EARLIER_LIBRARY" not in os.environ, reason="CLUSTER_EARLIER_LIBRARY names no earlier release")
+@needs_earlier
 def test_a_reader_releases_the_lock_of_an_earlier_leader(tmp_path):
     with Cluster(tmp_path, 1, listed=False) as cluster:
-        cluster[1].library = os.environ["CLUSTER_EARLIER_LIBRARY"]
+        cluster[1].library = EARLIER
         path = marker(tmp_path / "app.db", database="app", cluster=cluster[1].start().address)
         with closing(connect(path)) as db, closing(connect(path, timeout=30)) as other:
             other.executescript(CREATE)

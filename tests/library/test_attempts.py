@@ -8,7 +8,6 @@ The statements here are built to be stopped halfway. The model is apsw, which ha
 """
 
 import itertools
-import os
 import random
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack, closing
@@ -18,6 +17,7 @@ import libdqlitepy as db
 import pytest
 from support import wait_until
 from support.harness import Cluster
+from support.releases import EARLIER, needs_earlier
 from support.seeds import chosen_seed
 from support.sql_threads import by_pool
 from support.storage import faulty_disk, stored
@@ -426,13 +426,13 @@ def test_with_faults_cold_pages_and_concurrent_writers(tmp_path, mode, seed):
 
 
 @pytest.mark.long
-@pytest.mark.skipif("CLUSTER_EARLIER_LIBRARY" not in os.environ, reason="CLUSTER_EARLIER_LIBRARY names no earlier release")
+@needs_earlier
 @pytest.mark.parametrize("mode", ["memory", "file"])
 def test_under_changing_leaders_of_two_releases(tmp_path, monkeypatch, mode):
     monkeypatch.setenv("DQLITEPY_STORAGE", mode)
     dice = random.Random(chosen_seed(1))
     with Cluster(tmp_path) as cluster, ThreadPoolExecutor(4) as threads:
-        cluster[1].library = cluster[3].library = os.environ["CLUSTER_EARLIER_LIBRARY"]
+        cluster[1].library = cluster[3].library = EARLIER
         cluster.start().settle()
         with closing(Pair(lambda: cluster.connect(timeout=60), dice)) as pair:
             for leader in (1, 2, 3, 2, 1, 2):

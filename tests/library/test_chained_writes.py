@@ -1,6 +1,5 @@
 """dqlitepy_session_exec_writes runs each write once and stops at an error, also if its connection breaks."""
 
-import os
 import struct
 from contextlib import closing
 from ctypes import byref, c_int64, c_uint64, create_string_buffer
@@ -10,6 +9,7 @@ import pytest
 from libdqlitepy import errors
 from libdqlitepy._library import Handle, check, lib
 from support.harness import Cluster
+from support.releases import EARLIER, needs_earlier
 
 from .replaying import proxied_node
 
@@ -70,10 +70,10 @@ def test_inserts_that_run_without_foreign_keys_do_not_each_send_all_later_ones(n
 
 
 @pytest.mark.long
-@pytest.mark.skipif("CLUSTER_EARLIER_LIBRARY" not in os.environ, reason="CLUSTER_EARLIER_LIBRARY names no earlier release")
+@needs_earlier
 def test_a_leader_of_an_earlier_release_runs_no_write_after_a_failed_one(tmp_path):
     with Cluster(tmp_path, 1, listed=False) as cluster:
-        cluster[1].library = os.environ["CLUSTER_EARLIER_LIBRARY"]
+        cluster[1].library = EARLIER
         with closing(libdqlitepy.connect(addresses=cluster[1].start().address, database="a", autocommit=True)) as db:
             db.execute("CREATE TABLE t(x UNIQUE)")
             for action, kept in [("ROLLBACK", []), ("ABORT", [(1,)])]:

@@ -12,13 +12,13 @@ import subprocess
 import time
 from pathlib import Path
 
+import libdqlitepy as db
 import pytest
 import support
 from support import godqlite
 from support.damage import checksum, flipped, in_order, inspect, is_recorded, unrecord_last_write
+from support.releases import EARLIER, EARLIER_PROGRAM, needs_earlier
 from support.seeds import chosen_seed
-
-import libdqlitepy as db
 
 from .snapshots import node_with, taken
 
@@ -178,9 +178,9 @@ def copy(tmp_path, address):
 
 
 @pytest.mark.long
-@pytest.mark.skipif("CLUSTER_EARLIER_LIBRARY" not in os.environ, reason="CLUSTER_EARLIER_LIBRARY names no earlier release")
+@needs_earlier
 def test_an_earlier_release_judges_damage_alike(copy, tmp_path, address):
-    earlier = os.environ["CLUSTER_EARLIER_LIBRARY"]
+    earlier = EARLIER
     arguments = (
         copy,
         tmp_path / "place",
@@ -485,10 +485,10 @@ def test_go_dqlite_runs_in_between(go, tmp_path, address):
 
 
 @pytest.mark.long
-@pytest.mark.skipif("DQLITEPY_EARLIER_PROGRAM" not in os.environ, reason="DQLITEPY_EARLIER_PROGRAM names no earlier release")
+@needs_earlier
 def test_an_earlier_release_runs_in_between(tmp_path, address):
     """It moves the node to another address, which changes info.yaml and cluster.yaml too."""
-    old, directory, moved = os.environ["DQLITEPY_EARLIER_PROGRAM"], tmp_path / "n", support.free_address()
+    old, directory, moved = EARLIER_PROGRAM, tmp_path / "n", support.free_address()
     node_with_every_file(directory, address, compression=False).close()
     assert subprocess.run([old, "doctor", directory], check=False, timeout=60).returncode == 0
     with subprocess.Popen([old, "serve", directory, "--address", moved]) as server:

@@ -2,7 +2,6 @@
 
 import errno
 import itertools
-import os
 import random
 import sqlite3
 from concurrent.futures import ThreadPoolExecutor, wait
@@ -17,6 +16,7 @@ from libdqlitepy import errors
 from libdqlitepy._library import Handle, check, lib
 from support import wire
 from support.harness import Cluster
+from support.releases import EARLIER, needs_earlier
 from support.seeds import chosen_seed
 from support.sharing import Interpreter, Raised
 from support.storage import HELD_LOG, faulty_disk, stored
@@ -479,10 +479,10 @@ def test_a_whole_transaction_is_all_or_none(scene, first):
 
 
 @pytest.mark.long
-@pytest.mark.skipif("CLUSTER_EARLIER_LIBRARY" not in os.environ, reason="CLUSTER_EARLIER_LIBRARY names no earlier release")
+@needs_earlier
 def test_a_leader_of_an_earlier_release_is_only_slower(tmp_path):
     with Cluster(tmp_path, 1, listed=False) as cluster, ExitStack() as stack:
-        cluster[1].library = os.environ["CLUSTER_EARLIER_LIBRARY"]
+        cluster[1].library = EARLIER
         cluster[1].start()
         check_all_or_none(Scene(cluster, stack).connect(pipelined_commits=True), "SELECT 1")
 

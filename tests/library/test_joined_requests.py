@@ -3,7 +3,6 @@
 tests/run/test_implicit_begin.py counts their round trips. REPLAY_SEEDS sets the number of the model's seeds.
 """
 
-import os
 import random
 import sqlite3
 from contextlib import ExitStack, closing
@@ -12,6 +11,7 @@ import libdqlitepy
 import pytest
 import support
 from support.harness import Cluster
+from support.releases import EARLIER, needs_earlier
 from support.seeds import chosen_seed
 
 from . import scenes
@@ -181,10 +181,10 @@ def test_random_transactions(node, seed):
 
 
 @pytest.mark.long
-@pytest.mark.skipif("CLUSTER_EARLIER_LIBRARY" not in os.environ, reason="CLUSTER_EARLIER_LIBRARY names no earlier release")
+@needs_earlier
 def test_random_transactions_with_an_earlier_leader(tmp_path):
     with Cluster(tmp_path, 1, listed=False) as cluster, closing(Cutter(support.free_address(), cluster[1].address)) as proxy:
         leader = cluster[1]
-        leader.library, leader.address = os.environ["CLUSTER_EARLIER_LIBRARY"], as_distant(proxy.address)
+        leader.library, leader.address = EARLIER, as_distant(proxy.address)
         leader.bind = leader.options["bind_address"] = proxy.target
         play(0, leader.start().address, proxy)

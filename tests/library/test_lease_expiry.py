@@ -1,7 +1,6 @@
 """When the lease of a dead holder becomes free, and when the waits for a lease end."""
 
 import json
-import os
 import shutil
 import signal
 import time
@@ -15,9 +14,9 @@ from libdqlitepy._library import Handle, check, lib, text_from
 from support import NODE_TIMEOUT, before_timer, free_address, python, wait_until
 from support.harness import Cluster
 from support.program import Server, servers
+from support.releases import EARLIER_PROGRAM, needs_earlier
 
 LONG = 600
-EARLIER = os.environ.get("DQLITEPY_EARLIER_PROGRAM")
 
 JOB = """
 import sqlite3, sys
@@ -189,10 +188,10 @@ def test_the_next_attempt_takes_a_claim_that_was_committed_too_late(steady, cand
     assert lease.acquire(60) == 2
 
 
-@pytest.mark.skipif(not EARLIER, reason="DQLITEPY_EARLIER_PROGRAM does not name the program of an earlier release")
+@needs_earlier
 def test_an_earlier_leader_grants_expires_and_releases(tmp_path, candidate):
     with Cluster(tmp_path, 1, node=Server) as cluster:
-        cluster[1].serve(program=EARLIER)
+        cluster[1].serve(program=EARLIER_PROGRAM)
         first, second, third = (candidate(db.connect(addresses=cluster.addresses), "job", length) for length in (0.1, LONG, LONG))
         assert first.acquire(60) == 1
         first.close()

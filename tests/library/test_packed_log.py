@@ -1,6 +1,5 @@
 """Every interface chooses the log's format, the directory remembers it, and the tools read both formats."""
 
-import os
 import re
 import sys
 from contextlib import closing
@@ -12,12 +11,12 @@ from support import LIBRARY, program, run_python, start_node, wait_until
 from support.harness import Cluster
 from support.log_formats import GUARD, MARK, PACKED, Model, contents, is_packed, packed_segments
 from support.program import Server
+from support.releases import EARLIER, needs_earlier
 from support.storage import stored
 
 from .page_files import check
 
 WRITE = "CREATE TABLE t AS SELECT 7"
-EARLIER = os.environ.get("CLUSTER_EARLIER_LIBRARY")
 
 
 @pytest.fixture(autouse=True)
@@ -175,7 +174,7 @@ def test_an_unknown_format_is_named_and_left_alone(tmp_path):
         assert contents(node.dir) == before
 
 
-@pytest.mark.skipif(not EARLIER, reason="CLUSTER_EARLIER_LIBRARY names no earlier release")
+@needs_earlier
 def test_an_earlier_release_opens_a_new_directory(tmp_path):
     with stored(tmp_path, ["file"], {PACKED: ""}, auto_recovery=0) as one:
         node, model = one[1], Model(one).write()

@@ -19,6 +19,7 @@ from support.godqlite import Demo
 from support.harness import Cluster
 from support.network import Namespaces, call_in
 from support.program import Server, all_vote, run, status
+from support.releases import EARLIER_PROGRAM, needs_earlier
 from support.sharing import Interpreter, Raised
 
 OWNER, STRANGER = 12345, 12346
@@ -28,7 +29,6 @@ UNIT = re.search(
     (ROOT / "program/cli/dqlitepy.service").read_text(),
     re.MULTILINE,
 )[1]
-EARLIER = os.environ.get("DQLITEPY_EARLIER_PROGRAM")
 as_root = pytest.mark.needs("root")
 
 # Each snippet can use the variables `keys`, `uri` and `marker`.
@@ -464,7 +464,7 @@ def test_go_dqlite_of_the_same_user_joins_on_loopback(go, three, tmp_path):
         demo.end()
 
 
-@pytest.mark.skipif(not EARLIER, reason="DQLITEPY_EARLIER_PROGRAM names no earlier release")
+@needs_earlier
 @pytest.mark.parametrize("place", ["loopback", pytest.param("beyond", marks=pytest.mark.needs("networks"))])
 def test_a_plain_cluster_upgrades_member_by_member(tmp_path, place):
     beyond = {"network": Namespaces} if place == "beyond" else {}
@@ -472,7 +472,7 @@ def test_a_plain_cluster_upgrades_member_by_member(tmp_path, place):
         cluster.net.is_trusted = False
 
         def sql(text):
-            done = execute(*cluster[1].command(EARLIER, "--create", cluster.list, "app.db", text))
+            done = execute(*cluster[1].command(EARLIER_PROGRAM, "--create", cluster.list, "app.db", text))
             assert done.returncode == 0, done.stderr
             return done.stdout
 
@@ -483,7 +483,7 @@ def test_a_plain_cluster_upgrades_member_by_member(tmp_path, place):
 
         for member in cluster.nodes:
             member.arguments = ("--require-tls", "no") if beyond else ()
-            member.serve(program=EARLIER)
+            member.serve(program=EARLIER_PROGRAM)
         wait_until(all_vote, 30, "three voters")
         sql("CREATE TABLE t(a)")
         for member in cluster.nodes:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import re
 import shutil
 import subprocess
@@ -16,6 +15,7 @@ from stores import KEYS, Folder, Follower, fails, listed, ok, query_backup, rfc3
 from support import PROGRAM, free_address, wait_until
 from support.harness import Cluster
 from support.program import Server, all_vote, run, servers, status
+from support.releases import EARLIER_PROGRAM, needs_earlier
 
 pytestmark = pytest.mark.usefixtures("isolated")
 
@@ -421,9 +421,9 @@ def test_an_option_that_was_left_in_place_drops_no_writes(node: Cluster, folder:
         assert sql(dismissed, ROWS) == "good"
 
 
-@pytest.mark.skipif("DQLITEPY_EARLIER_PROGRAM" not in os.environ, reason="DQLITEPY_EARLIER_PROGRAM names no earlier release")
+@needs_earlier
 def test_members_of_two_releases_share_the_store(folder: Folder, tmp_path: Path) -> None:
-    earlier = Path(os.environ["DQLITEPY_EARLIER_PROGRAM"])
+    earlier = Path(EARLIER_PROGRAM)
     subprocess.run([earlier, "backup", "--create", folder.name], check=True, timeout=60)
     with Cluster(tmp_path, 3, node=Server) as cluster:
         for member in cluster.nodes:

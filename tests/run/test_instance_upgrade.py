@@ -5,17 +5,17 @@ from pathlib import Path
 import pytest
 from support import wait_until
 from support.program import all_vote, run
+from support.releases import EARLIER_PROGRAM, needs_earlier
 
 from .instances import SHORT, active, add, start, three
-from .releases import EARLIER
 
 
-@pytest.mark.skipif(not EARLIER, reason="DQLITEPY_EARLIER_PROGRAM does not name the program of an earlier release")
+@needs_earlier
 def test_the_lease_is_shared_with_hosts_of_an_earlier_release(hosts):
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(f"{__package__}.hosts.PROGRAM", Path(EARLIER))
+        patch.setattr(f"{__package__}.hosts.PROGRAM", Path(EARLIER_PROGRAM))
         cluster, first, (upgraded, third) = three(hosts, *SHORT)
-    assert EARLIER in first.worker.process.args
+    assert EARLIER_PROGRAM in first.worker.process.args
     upgraded.stop()
     start(upgraded, *SHORT).wait_for_log(f"the program runs on {first.address}")
     wait_until(lambda: all_vote(cluster), 30, "three voters")

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 from support import PROGRAM, wait_until
 from support.harness import Cluster
+from support.releases import EARLIER_PROGRAM, needs_earlier
 
 from .hosts import IDLE, Host, execute, unmount_below
-from .releases import EARLIER
 
 pytestmark = [pytest.mark.needs("fuse", "sqlite3"), pytest.mark.needs("root")]
 CREATE = "'CREATE TABLE t AS SELECT 1 a'"
@@ -116,11 +116,11 @@ def test_an_upgrade_only_narrows_access(cluster, private):
     assert [access(host, "d", "d/a") for host in cluster.nodes] == [["700:500", "600:500"]] * 3
 
 
-@pytest.mark.skipif(not EARLIER, reason="DQLITEPY_EARLIER_PROGRAM does not name the program of an earlier release")
+@needs_earlier
 def test_owners_keep_their_databases_during_an_upgrade(cluster):
     for host in cluster.nodes:
         host.folder.chmod(0o777)
-        host.spawn_command(EARLIER, *host.run_words(["--mount"], IDLE)[1:])
+        host.spawn_command(EARLIER_PROGRAM, *host.run_words(["--mount"], IDLE)[1:])
     for host in cluster.nodes:
         host.ready()
     paths = []

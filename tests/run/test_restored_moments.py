@@ -8,10 +8,10 @@ from datetime import datetime, timezone
 
 import pytest
 from support import PROGRAM, wait_until
+from support.releases import EARLIER_PROGRAM, needs_earlier
 
 from .file_hosts import ANNOUNCED, active, script, start, stored_paths, tree
 from .hosts import execute
-from .releases import EARLIER
 
 # After each commit the folder has one file, which bears the number in app.db or the next. other.db has that number or the last.
 COUNTING = """
@@ -93,13 +93,13 @@ def test_an_idle_database_in_a_backup_without_cycles_brings_no_old_deletion_back
     assert rebuilt.rows("app.db") == ["x"] and "gone" not in tree(rebuilt.folder)
 
 
-@pytest.mark.skipif(not EARLIER, reason="DQLITEPY_EARLIER_PROGRAM does not name the program of an earlier release")
+@needs_earlier
 def test_the_store_and_the_cluster_of_an_earlier_release(hosts, tmp_path):
     host = hosts(1)[1]
     words = host.run_words(("--one-instance", "--files", "*", "--backup", tmp_path / "old"), ANNOUNCED)
-    host.spawn_command(EARLIER, *words[1:])
+    host.spawn_command(EARLIER_PROGRAM, *words[1:])
     work = "touch 7; for name in app other; do sqlite3 $name.db 'CREATE TABLE t AS SELECT 7 AS a'; done"
-    execute(EARLIER, "run", "--attach", active(host).dir, "--", "sh", "-ec", work, cwd=host.folder)
+    execute(EARLIER_PROGRAM, "run", "--attach", active(host).dir, "--", "sh", "-ec", work, cwd=host.folder)
     execute(PROGRAM, "backup", host.dir, tmp_path / "new")
     host.stop()
     assert [restored(hosts, tmp_path / name) for name in ("old", "new")] == [[[7], 7, 7]] * 2

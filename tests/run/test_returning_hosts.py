@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 from support import PROGRAM, ROOT, wait_until
+from support.releases import EARLIER_PROGRAM, needs_earlier
 from support.storage import faulty_disk
 
 from .disks import on_disks
@@ -27,7 +28,6 @@ from .file_hosts import (
 )
 from .file_pairs import both_ways, kill, start_pair
 from .hosts import execute
-from .releases import EARLIER
 
 LEASE = "6s"
 
@@ -259,10 +259,10 @@ def test_an_edit_that_was_never_stored_does_not_count_as_an_unsynced_write(host)
     kill(host)
 
 
-@pytest.mark.skipif(not EARLIER, reason="DQLITEPY_EARLIER_PROGRAM does not name the program of an earlier release")
+@needs_earlier
 def test_edits_of_a_stopped_host_outlast_an_upgrade_and_a_downgrade(host):
     words = host.run_words(("--one-instance", "--files", "*"), ANNOUNCED)
-    for step, program in enumerate([EARLIER, PROGRAM, EARLIER, PROGRAM]):
+    for step, program in enumerate([EARLIER_PROGRAM, PROGRAM, EARLIER_PROGRAM, PROGRAM]):
         (host.folder / "settings").write_text(str(step))
         host.spawn_command(program, *words[1:])
         assert texts(active(host)) == {"settings": str(step)}

@@ -9,6 +9,7 @@ from contextlib import suppress
 
 import pytest
 from support import PROGRAM, wait_until
+from support.releases import EARLIER_PROGRAM, needs_earlier
 from support.seeds import chosen_seed
 
 from .file_hosts import active, is_active, script, start, stored, stored_paths, switch, tree, wait_for_tree
@@ -16,8 +17,6 @@ from .file_pairs import both_ways, start_pair, wait_for_plans, wait_for_row
 from .hosts import execute
 from .room import MIB, expire, full_backup, page_file, poll, small_disk, wait_for_room
 
-EARLIER = os.environ.get("DQLITEPY_EARLIER_PROGRAM")
-needs_earlier = pytest.mark.skipif(not EARLIER, reason="DQLITEPY_EARLIER_PROGRAM names no earlier release")
 # Like a store that compacts: it writes a new file, and then deletes an old one.
 CHURN = """
 import random
@@ -101,7 +100,7 @@ def test_a_database_from_before_0_6_frees_its_pages_and_shrinks_after_a_vacuum(h
 def test_deleted_content_stays_for_a_backup_of_single_databases(hosts, tmp_path, event):
     host, store = hosts(1)[1], tmp_path / "store"
     script(active(start(host)), "Path('a').write_text('needed'); commit('a')")
-    execute(EARLIER if event == "earlier backup" else PROGRAM, "backup", host.dir, store, "--database", "app.db")
+    execute(EARLIER_PROGRAM if event == "earlier backup" else PROGRAM, "backup", host.dir, store, "--database", "app.db")
     if event == "restart":
         host.kill()
         active(start(host))

@@ -8,27 +8,27 @@ import pytest
 from support import PROGRAM
 from support.log_formats import is_packed, packed_segments
 from support.program import all_vote, status
+from support.releases import EARLIER_PROGRAM, needs_earlier
 from support.slow_links import SlowLinks, why_no_slow_links
 
 from .file_hosts import active, stored, switch
 from .hosts import IDLE, Host, execute, plain_database, plain_rows
 from .recipes import wait_slowly
-from .releases import EARLIER
 
-pytestmark = pytest.mark.skipif(not EARLIER, reason="DQLITEPY_EARLIER_PROGRAM does not name the program of an earlier release")
+pytestmark = needs_earlier
 
 
 def test_a_rolling_upgrade(hosts, tmp_path):
     cluster = hosts(3)
     one, _, three = cluster.nodes
-    programs = {host.number: EARLIER for host in cluster.nodes}
+    programs = {host.number: EARLIER_PROGRAM for host in cluster.nodes}
 
     def shell(host, script):
         return execute(programs[host.number], "run", "--attach", host.dir, "--", "sh", "-ec", script, cwd=host.folder).stdout
 
     plain_database(one.folder / "app.db", "first")
     for host in cluster.nodes:
-        host.spawn_command(EARLIER, *host.run_words([], IDLE)[1:])
+        host.spawn_command(EARLIER_PROGRAM, *host.run_words([], IDLE)[1:])
     for host in cluster.nodes:
         host.ready()
     shell(three, "sqlite3 gone.db 'CREATE TABLE t(a); INSERT INTO t VALUES (0)'; rm gone.db")
@@ -75,7 +75,7 @@ class LoadedCluster:
         self.cluster = cluster
         plain_database(cluster[1].folder / "app.db", 0)
         for host in cluster.nodes:
-            self.start(host, EARLIER, "--storage", storage, *options)
+            self.start(host, EARLIER_PROGRAM, "--storage", storage, *options)
         self.wait_for_all()
 
     def start(self, host, program, *options):
@@ -145,7 +145,7 @@ def test_an_upgrade_under_load_and_back_with_a_new_packed_member(hosts, leader_f
         assert [is_packed(host.dir) for host in cluster.nodes] == [False, False, True] and packed_segments(new.dir)
 
     check_under_the_new_member()
-    loaded.move_to(EARLIER, leader_first)
+    loaded.move_to(EARLIER_PROGRAM, leader_first)
     check_under_the_new_member()
 
 
@@ -176,11 +176,11 @@ def test_a_service_is_upgraded_under_load_without_an_error(hosts, tmp_path, way,
         cluster.wait_for_voters()
         wait_slowly(lambda: cluster.leader() is host, 60, host.log)
 
-    last = active(*[host.ready() for host in [start(host, EARLIER) for host in cluster.nodes]])
+    last = active(*[host.ready() for host in [start(host, EARLIER_PROGRAM) for host in cluster.nodes]])
     wait_for_leadership(last)
     load.touch()
     wait_for_commits()
-    execute(*last.command(EARLIER, "backup", cluster.list, tmp_path / "backup"))
+    execute(*last.command(EARLIER_PROGRAM, "backup", cluster.list, tmp_path / "backup"))
     waiting = [host for host in cluster.nodes if host is not last]
     check = last.command(PROGRAM, "status", "--check", cluster.list)
     for host in (*waiting, last):

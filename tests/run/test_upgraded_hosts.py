@@ -6,16 +6,16 @@ from pathlib import Path
 
 import pytest
 from support import LIBRARY, PROGRAM, ROOT
+from support.releases import EARLIER_PROGRAM, needs_earlier
 
 from .hosts import need, plain_rows
 from .operators import FOLDER, VARIABLES, Site
 from .real_hosts import BASE, eventually
-from .releases import EARLIER
 
 pytestmark = [
     pytest.mark.long,
     pytest.mark.downloads,
-    pytest.mark.skipif(not EARLIER, reason="DQLITEPY_EARLIER_PROGRAM does not name the program of an earlier release"),
+    needs_earlier,
 ]
 
 # The server answers the health check and the uploads of `Site`. The other program is the load.
@@ -60,7 +60,7 @@ class LoadedSite(Site):
 def site(tmp_path, namespaces):
     need(BASE.with_name("complete"), "systemd-nspawn", "fuse")
     files = tmp_path / "files"
-    stage(files / "earlier", Path(EARLIER), Path(EARLIER).with_name("libdqlitepy.so"))
+    stage(files / "earlier", Path(EARLIER_PROGRAM), Path(EARLIER_PROGRAM).with_name("libdqlitepy.so"))
     stage(files / "present", PROGRAM, LIBRARY)
     shutil.copy(Path(__file__).with_name("uploading_program.py"), files)
     (files / "service").write_text(SERVICE)

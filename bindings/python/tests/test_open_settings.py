@@ -13,11 +13,11 @@ from pathlib import Path
 import pytest
 import sqlite_vec
 from support import PROGRAM, ROOT, free_address, wait_until
+from support.releases import EARLIER, needs_earlier
 from support.sharing import Interpreter, Raised
 
 import libdqlitepy as db
 
-EARLIER = os.environ.get("CLUSTER_EARLIER_LIBRARY", "")
 PRELUDE = """
 import sqlite3, types
 logged = []
@@ -141,7 +141,7 @@ def test_each_way_gives_the_node_its_settings(process, keys, monkeypatch, way):
     compare_with_typed_calls(process(), keys)
 
 
-@pytest.mark.skipif(not EARLIER, reason="CLUSTER_EARLIER_LIBRARY names no earlier release")
+@needs_earlier
 def test_a_worker_of_an_earlier_release_sees_the_same_settings(process, keys, monkeypatch):
     process(**ALL)(f"run({CREATE})")
     monkeypatch.setenv("DQLITEPY_LIBRARY", EARLIER)
