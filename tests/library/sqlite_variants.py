@@ -122,10 +122,10 @@ def copied_index(dice):
 def largest_leaf(dice):
     yield "CREATE VIRTUAL TABLE n USING fts5(t)"
     yield f"INSERT INTO n(n, rank) VALUES ('pgsz', {dice.choice([65536, 65535, dice.randint(65500, 65536)])})", None
-    for _ in range(2):
-        yield f"INSERT INTO n VALUES ({repeated(sentence(dice, 2) + ' ', dice.randint(35000, 70000))})"
-    yield f"INSERT INTO n(n) VALUES ('{dice.choice(['optimize', 'rebuild', 'integrity-check'])}')"
-    yield from (f"SELECT rowid FROM n('{word}')" for word in WORDS)
+    # The positions of one word fill two leaves.
+    yield f"INSERT INTO n VALUES ({repeated('ok ', dice.randint(132000, 150000))} || '{sentence(dice)}')"
+    yield f"INSERT INTO n VALUES ('ok {sentence(dice)}')"
+    yield from (f"SELECT rowid FROM n('{word}')" for word in ("ok", *dice.sample(WORDS, 2)))
 
 
 def table_from_casts(dice):

@@ -21,7 +21,7 @@ from . import sqlite_variants
 from .sqlite_faults import CURED, LAP, REFUSED, REMAINING
 
 SEED, VARIANTS = map(int, os.environ.get("DQLITEPY_TEST_SQLITE_VARIANTS", f"{chosen_seed(1)} 8").split())
-OPTIONS = {"autocommit": True, "timeout": 60}
+OPTIONS = {"autocommit": True, "timeout": 30}
 READER = f"""
 import sys
 sys.path.append({str(ROOT / "tests")!r})
@@ -37,22 +37,28 @@ def counted(name, sql, metric, **labels):
 
 
 class Cluster:
-    """Three members and a worker of the last one. Each has its own process, so that a crash fails only a test."""
+    """Three members, each in its own process, so that a crash fails only a test."""
 
     def __init__(self, origin, folder):
         self.addresses = [free_address() for _ in range(3)]
         origin("from contextlib import closing; db.log_to(None)")
         origin(READER)
-        *_, self.follower, self.worker = processes = [origin.fork() for _ in range(4)]
-        for process, at in zip(processes, (0, 1, 2, 2), strict=True):
-            place = {"dir": str(folder / str(at)), "address": self.addresses[at], "cluster": self.addresses}
-            process(f"keys = {place | SLOW_TIMERS | OPTIONS}; kept = db.open('kept', **keys)")
+        self.origin, self.folder = origin, folder
+        self.leader, _, self.follower = map(self.process_of, range(3))
         with libdqlitepy.Client(self.addresses, timeout_ms=120_000) as client:
             wait_until(lambda: [it.role for it in client.cluster()] == [libdqlitepy.VOTER] * 3, 60)
             assert client.leader() == self.addresses[0]
 
+    def process_of(self, member):
+        """The first process of a member runs its node, and later ones are workers."""
+        place = {"dir": str(self.folder / str(member)), "address": self.addresses[member], "cluster": self.addresses}
+        process = self.origin.fork()
+        process(f"keys = {place | SLOW_TIMERS | OPTIONS}; kept = db.open('kept', **keys)")
+        return process
+
     def session(self, name):
-        return closing(libdqlitepy.open(name, cluster=self.addresses, read_mode="leader", **OPTIONS))
+        # A replay on the next leader could hide a crash.
+        return closing(libdqlitepy.open(name, cluster=self.addresses, read_mode="leader", replay=False, **OPTIONS))
 
 
 @pytest.fixture(scope="module")
@@ -83,16 +89,21 @@ def test_cured_fault(cluster, name):
     case = CURED[name]
     with cluster.session(name) as session:
         check_in_a_session(session, case)
+    assert not cluster.leader.has_ended()
     read = f"counted({name!r}, {case.query!r}, "
     assert cluster.follower(read + "'node_statement_duration_seconds_count', kind='read')") == [repr(case.rows), True]
 
+    # A worker that has met many databases leaves most reads to the node, so each case gets a new one.
+    worker = cluster.process_of(2)
+
     def worker_has_answered():
-        rows, is_own = cluster.worker(read + "'worker_reads_total')")
+        rows, is_own = worker(read + "'worker_reads_total')")
         assert rows == repr(case.rows)
         # A worker leaves full-text search to the node, and any other read while its cache is cold or the machine is busy.
         return is_own or "USING fts" in case.script
 
     wait_until(worker_has_answered, 30)
+    worker.kill()
 
 
 @pytest.mark.xfail(strict=True, raises=(AssertionError, libdqlitepy.OperationalError), reason="waits for SQLite's next release")
