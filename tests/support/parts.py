@@ -43,6 +43,7 @@ PARTS = {
     "upgrade": Part("clusters and rolling upgrades with the previous release", workers=3),
     "fuzzers": Part("each fuzz target for a minute"),
     "sanitizers": Part("the address and the thread sanitizer, and SQLite's assertions"),
+    "sqlite": Part("SQLite's own suite with and without our patches, and the need for each patch"),
     "platforms": Part("the oldest Rust and glibc, and the oldest and newest Python"),
     "musl": Part("the build for musl: C tests, the Python package, and clusters with glibc"),
     "newcomer": Part("the README's commands in a new minimal Debian"),
