@@ -103,9 +103,10 @@ CURED = {
         [(1,)],
     ),
     "table_from_casts": Case(
-        "CREATE TABLE d AS SELECT CAST(5 AS REAL) mg UNION ALL SELECT CAST(9 AS REAL); UPDATE d SET mg = mg",
+        """CREATE TABLE d AS SELECT CAST(5 AS REAL) mg UNION ALL SELECT CAST(9 AS REAL) UNION ALL SELECT NULL UNION ALL SELECT 7.0;
+        UPDATE d SET mg = mg""",
         "SELECT mg / 2 FROM d",
-        [(2.5,), (4.5,)],
+        [(2.5,), (4.5,), (None,), (3.5,)],
     ),
     "shared_cte_order": Case(
         "",
@@ -210,6 +211,11 @@ REMAINING = {
         DELETE FROM lap WHERE ms = 60""",
         "SELECT count(*) FROM a",
         [(2,)],
+    ),
+    "merged_column_in_a_subquery": Case(
+        "CREATE TABLE l(k TEXT); CREATE TABLE r(k REAL); INSERT INTO r VALUES (60)",
+        "SELECT k FROM l FULL JOIN r USING (k) WHERE k IN (SELECT 60)",
+        [(60.0,)],
     ),
     "window_over_a_constant_group": Case("", "SELECT 2026 y, sum(count(*)) OVER () FROM lap GROUP BY y", [(2026, 4)]),
     "affinity_of_an_outer_column": Case(

@@ -133,6 +133,7 @@ def table_from_casts(dice):
     if mixed := dice.random() < 0.4:
         kinds[-1] = "NUMERIC"
     arms = " UNION ALL ".join(f"SELECT CAST({dice.choice([5, 9, 2.5, 7.0])} AS {kind}) mg" for kind in kinds)
+    arms += dice.choice(["", " UNION ALL SELECT NULL", " UNION ALL SELECT 9.0" * (kinds[0] == "REAL")])
     create = f"CREATE TABLE d AS {dice.choice([arms, f'SELECT * FROM ({arms})'])}"
     if mixed:
         yield create, "CREATE TABLE d(mg NUM)"

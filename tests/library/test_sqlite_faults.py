@@ -145,6 +145,21 @@ def test_the_patches_leave_other_plans_their_index(cluster):
             assert not [step for *_, step in outcome(session, f"EXPLAIN QUERY PLAN {query}") if step.startswith("SCAN lap")]
         program = outcome(session, "EXPLAIN SELECT sum(CAST(ms AS INT)) FROM lap GROUP BY car")
         assert "Cast" not in [instruction for _, instruction, *_ in program]
+        for source in ("lap a FULL JOIN lap b USING (car)", "(SELECT car FROM lap a FULL JOIN lap b USING (car) LIMIT 9)"):
+            program = outcome(session, f"EXPLAIN SELECT 1 FROM {source} WHERE car IN {tuple(range(50))}")
+            assert [instruction for _, instruction, *_ in program].count("Eq") < 10, "each item is compared by itself"
+
+
+def test_a_write_that_scans_a_vocabulary_twice_fails_whole(cluster):
+    with cluster.session("two scans") as session:
+        session.executescript("""
+            CREATE VIRTUAL TABLE n USING fts5(t); CREATE VIRTUAL TABLE w USING fts5vocab(n, row); INSERT INTO n VALUES ('red fox')
+        """)
+        pairs = "SELECT a.term || b.term FROM w a CROSS JOIN w b"
+        with pytest.raises(libdqlitepy.DatabaseError, match="abort"):
+            session.execute(f"INSERT INTO n {pairs}")
+        session.execute(f"WITH pairs AS MATERIALIZED ({pairs}) INSERT INTO n SELECT * FROM pairs")
+        assert outcome(session, "SELECT count(*) FROM n") == [(5,)]
 
 
 def test_stored_values_are_those_of_the_unpatched_sqlite(cluster):
