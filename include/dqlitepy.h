@@ -3749,6 +3749,7 @@ int dqlitepy_client_set_weight(dqlitepy_handle handle,
  *
  * `recovered_from` lists the ids of the clusters that the node's cluster was recovered from, newest first.
  * `recovered_at` has the last log index that it got from each of them, or null where the node does not know that.
+ * `recovered_terms` has the terms of those entries in the same way. Since 0.11.0.
  *
  * `doubt` shows whether the node refuses to vote because it may have lost acknowledged writes. Normally the field is
  * null. Otherwise it is an object such as `{"reason": "...", "waits_for": "answers", "members": ["10.0.0.1:9001"]}`. If
@@ -4254,6 +4255,9 @@ int dqlitepy_session_open_tls(const char *addresses_csv,
  * out. This does not affect sessions opened with dqlitepy_session_open, databases that are already open, or membership requests.
  * Call this function on every member that may become the leader.
  *
+ * Since 0.11.0, a hold without an exception admits the sessions whose address list has the entry `purpose=restore`, as those of
+ * `dqlitepy restore` have.
+ *
  * @param handle a node that is not running
  * @param exception NUL-terminated UTF-8: one database that clients may still open, or "" for none
  * @note Does not block.
@@ -4270,6 +4274,20 @@ int dqlitepy_node_hold_clients(dqlitepy_handle handle,
  * @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_NOTFOUND
  */
 int dqlitepy_node_release_clients(dqlitepy_handle handle);
+
+/**
+ * Makes each commit fail with SQLITE_FULL and the message `reason` while this node leads, or ends that.
+ *
+ * Reads, leases and changes of the members continue. The refusal is neither stored nor replicated.
+ *
+ * @param handle a node that is not shared, which may be running
+ * @param reason NUL-terminated UTF-8, which the library copies; "" accepts writes again
+ * @note Does not block.
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is shared)
+ * @since 0.11.0
+ */
+int dqlitepy_node_refuse_writes(dqlitepy_handle handle,
+                                const char *reason);
 
 /**
  * Sets a text that dqlitepy_client_status returns for this node, such as the version or the settings of its program.

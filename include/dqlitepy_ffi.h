@@ -329,6 +329,7 @@ int dqlitepy_client_create_tls(const char *addresses_csv, const char *certificat
 int dqlitepy_session_open_tls(const char *addresses_csv, const char *db_name, const char *certificate, const char *key, const char *pool, dqlitepy_handle *session_out);
 int dqlitepy_node_hold_clients(dqlitepy_handle handle, const char *exception);
 int dqlitepy_node_release_clients(dqlitepy_handle handle);
+int dqlitepy_node_refuse_writes(dqlitepy_handle handle, const char *reason);
 int dqlitepy_node_set_note(dqlitepy_handle handle, const char *text);
 int dqlitepy_session_read_pages(dqlitepy_handle session, uint64_t lineage, uint64_t index, dqlitepy_pages_callback take, void *data);
 int dqlitepy_session_hold_databases(dqlitepy_handle session, uint64_t *index_out);

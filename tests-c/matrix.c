@@ -188,6 +188,7 @@ static const struct callee {
 	CALLEE(node_hold_clients, "inD"),
 	CALLEE(node_set_note, "inD"),
 	CALLEE(node_release_clients, "in"),
+	CALLEE(node_refuse_writes, "inD"),
 	CALLEE(node_state, "inT"),
 	CALLEE(node_probe, "iniT"),
 	CALLEE(queue_open, "iUH"),

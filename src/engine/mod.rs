@@ -103,6 +103,11 @@ impl Engine {
             )?,
             monitor: Arc::new(Monitor::new(options.id, options.address, options.sessions)),
         });
+        callbacks.storage.write_refusal.get_or_init(|| store::WriteRefusal {
+            reason: Arc::clone(&options.write_refusal),
+            // Without its lease a program would stop, although it can still read.
+            exempt: dqlitepy_common::lease::DATABASE,
+        });
         let raw = sys::glue_options {
             id: options.id,
             address: address.as_ptr(),

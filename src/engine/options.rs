@@ -2,6 +2,9 @@
 
 use std::fmt;
 use std::path::Path;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use super::extensions::Extensions;
 use super::store::StorageMode;
@@ -41,6 +44,8 @@ pub(crate) struct Options<'a> {
     pub(crate) strangers: visit::Limits,
     pub(crate) sessions: Limits,
     pub(crate) extensions: &'a Extensions,
+    /// Why the node commits nothing, or an empty text. It can change while the node runs.
+    pub(crate) write_refusal: Arc<Mutex<String>>,
 }
 
 /// Snapshot settings: the number of log entries between snapshots, and the number of entries to keep after taking a snapshot.

@@ -1,4 +1,4 @@
-//! Exports the functions that temporarily keep other processes from opening a node's databases.
+//! Exports the functions that temporarily keep other processes from opening a node's databases, or everybody from changing them.
 
 use std::ffi::{c_char, c_int};
 
@@ -11,6 +11,9 @@ use crate::node::Node;
 /// When a client asks to open a database, the node answers as if it were not the leader. The client then retries until it times
 /// out. This does not affect sessions opened with dqlitepy_session_open, databases that are already open, or membership requests.
 /// Call this function on every member that may become the leader.
+///
+/// Since 0.11.0, a hold without an exception admits the sessions whose address list has the entry `purpose=restore`, as those of
+/// `dqlitepy restore` have.
 ///
 /// @param handle a node that is not running
 /// @param exception NUL-terminated UTF-8: one database that clients may still open, or "" for none
@@ -42,5 +45,26 @@ pub extern "C" fn dqlitepy_node_release_clients(handle: dqlitepy_handle) -> c_in
     guard_on(handle, || {
         object::<Node>(handle)?.release_clients();
         Ok(())
+    })
+}
+
+/// Makes each commit fail with SQLITE_FULL and the message `reason` while this node leads, or ends that.
+///
+/// Reads, leases and changes of the members continue. The refusal is neither stored nor replicated.
+///
+/// @param handle a node that is not shared, which may be running
+/// @param reason NUL-terminated UTF-8, which the library copies; "" accepts writes again
+/// @note Does not block.
+/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is shared)
+/// @since 0.11.0
+///
+/// # Safety
+/// `reason` is NULL or a NUL-terminated string.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_node_refuse_writes(handle: dqlitepy_handle, reason: *const c_char) -> c_int {
+    guard_on(handle, || {
+        let node = object::<Node>(handle)?;
+        // SAFETY: the caller's promise.
+        node.refuse_writes(unsafe { args::text(reason, "reason") }?)
     })
 }

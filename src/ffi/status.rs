@@ -30,6 +30,7 @@ use crate::render::Tree;
 ///
 /// `recovered_from` lists the ids of the clusters that the node's cluster was recovered from, newest first.
 /// `recovered_at` has the last log index that it got from each of them, or null where the node does not know that.
+/// `recovered_terms` has the terms of those entries in the same way. Since 0.11.0.
 ///
 /// `doubt` shows whether the node refuses to vote because it may have lost acknowledged writes. Normally the field is
 /// null. Otherwise it is an object such as `{"reason": "...", "waits_for": "answers", "members": ["10.0.0.1:9001"]}`. If
@@ -199,6 +200,10 @@ unsafe fn report(
             (
                 "recovered_at",
                 Tree::list(&status.recovered_at, |index| index.map_or(Tree::Null, Tree::Number)),
+            ),
+            (
+                "recovered_terms",
+                Tree::list(&status.recovered_terms, |term| term.map_or(Tree::Null, Tree::Number)),
             ),
             ("tls", tls.map_or(Tree::Null, Tree::text)),
             ("certificate_expiry", expiry.map_or(Tree::Null, Tree::Number)),

@@ -65,6 +65,7 @@ impl Hold {
     }
 
     /// Fails if a restore is blocking clients and the request opens or dumps a database. The database named in `begin` is exempt.
+    /// A hold without such a database waits for a restore from outside, and admits its sessions.
     pub(super) fn check(&self, header: Header, body: &[u8]) -> Result<(), Refused> {
         if let Some((code, message)) = self.refusal.clone() {
             return Err(Refused { code, message });
@@ -80,6 +81,11 @@ impl Hold {
             return Ok(());
         }
         match (&*self.exception.lock(), Request::decode(header, body)?) {
+            (Some(exception), Request::Open { flags, .. })
+                if exception.is_empty() && flags & Request::OPEN_FOR_RESTORE != 0 =>
+            {
+                Ok(())
+            }
             (Some(exception), Request::Open { name, .. } | Request::Dump { name }) if name != exception.as_bytes() => {
                 Err(Refused {
                     code: NOT_LEADER,

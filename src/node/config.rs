@@ -39,6 +39,8 @@ pub(crate) struct Config {
     /// While this switch is on, clients in other processes cannot open databases. It is on while this process restores the
     /// databases from a backup. The switch is shared with the listener, so that it can be turned off while the node runs.
     pub(crate) hold: Arc<Hold>,
+    /// Why the node commits nothing, or an empty text. It can change while the node runs.
+    pub(crate) write_refusal: Arc<Mutex<String>>,
     /// Whether a handover was requested since the start began. A join then asks for no vote.
     pub(crate) has_handed_over: Arc<AtomicBool>,
     /// Whether the node may run in any process that has this setting.
@@ -87,6 +89,7 @@ impl Config {
             accepts_plain: None,
             goal: Goal::Serve,
             hold: Arc::default(),
+            write_refusal: Arc::default(),
             has_handed_over: Arc::default(),
             is_shared: switch_of_environment("DQLITEPY_SHARED")?.unwrap_or(false),
             has_workers: false,

@@ -98,7 +98,12 @@ def test_a_restore_and_the_list_name_the_same_living_clusters(node: Cluster, fol
         next(folder.root.glob("v2/.clusters/*.heartbeat")).unlink()
         with new_cluster("staging", "--restore-from", folder.name) as staging:
             ok("backup", staging.list, folder.name)
+            # With --backup, the node would wait for a decision until it has written beside its heir.
+            options, rebuilt[1].arguments = rebuilt[1].arguments, ()
             rebuilt[1].serve()
+            ok("backup", rebuilt.list, folder.name)
+            assert rebuilt[1].stop() == 0
+            rebuilt[1].serve(None, *options)
             rebuilt[1].wait_for_log("both write")
             write_and_wait(rebuilt, folder, 2, "", "--from-cluster", status(rebuilt)["cluster_id"])
             living = {status(it)["cluster_id"]: it[1].address for it in (rebuilt, staging)}

@@ -50,14 +50,37 @@ def test_writes_that_only_the_store_has_come_back(folder: Folder, tmp_path: Path
         assert "recovery of this cluster has dropped" in fails("status", "--check", "--backup", folder.name, survivor.address)
         assert survivor.stop() == 0
         survivor.serve(None, "--backup", folder.name)
-        wait_until(lambda: "writes of an earlier cluster" in run("status", survivor.address).stderr, 60, survivor.log)
-        check = ("status", "--check", "--json", "--backup", folder.name, survivor.address)
-        wait_until(lambda: old in str(json.loads(run(*check).stdout)["warnings"]), 60, "the plan's warning")
+        survivor.wait_for_log("its recovery has dropped them")
+        assert "accepts no clients" in fails("status", "--check", survivor.address)
         [command] = re.findall(r"dqlitepy (restore .*)", advice)
         ok(*shlex.split(command), "--yes")
         assert sql(cluster, "SELECT count(*) FROM t") == "10"
+        check = ("status", "--check", "--json", "--backup", folder.name, survivor.address)
         assert old not in str(json.loads(run(*check).stdout)["warnings"])
-        wait_until(lambda: "earlier cluster" not in run("status", survivor.address).stderr, 30, "the end of the warning")
+
+
+def test_a_take_over_after_a_recovery_keeps_the_warning(node: Cluster, folder: Folder, tmp_path: Path) -> None:
+    sql(node, "CREATE TABLE t(a)")
+    old, server = status(node)["cluster_id"], node[1]
+    copy_and_restart(node, {server.dir: tmp_path / "lagging"})
+    sql(node, "INSERT INTO t VALUES (1);" * 10)
+    ok("backup", node.list, folder.name)
+    assert server.stop() == 0
+    server.dir = tmp_path / "lagging"
+    ok("recover", server.dir, "--yes")
+    server.serve(None, "--backup", folder.name)
+    server.wait_for_log("its recovery has dropped them")
+    ok("backup", node.list, folder.name, "--take-over")
+    wait_until(lambda: "writes of an earlier cluster" in run("status", node.list).stderr, 60, server.log)
+    check = ("status", "--check", "--json", "--backup", folder.name, node.list)
+    assert old in str(json.loads(run(*check).stdout)["warnings"])
+    assert server.stop() == 0
+    server.serve(None, "--backup", folder.name)
+    ok("restore", node.list, folder.name, "--from-cluster", old, "--yes")
+    assert sql(node, "SELECT count(*) FROM t") == "10"
+    assert "does not get ready" not in server.log()
+    assert old not in str(json.loads(run(*check).stdout)["warnings"])
+    wait_until(lambda: "earlier cluster" not in run("status", node.list).stderr, 30, "the end of the warning")
 
 
 def term_of(cluster: Cluster) -> int:
@@ -98,6 +121,14 @@ def test_a_long_log_of_a_deposed_leader_does_not_hide_stored_writes(folder: Fold
         for store in folder.name, single:
             assert json.loads(ok("recover", deposed, "--dry-run", "--json", "--backup", store))["backup_is_newer"] is True
             assert "is from a later leader" in ok("recover", deposed, "--dry-run", "--backup", store)
+        ok("recover", deposed, "--yes")
+        survivor.dir = deposed
+        survivor.serve()
+        for store in folder.name, single:
+            assert "recovery of this cluster has dropped" in fails("status", "--check", "--backup", store, survivor.address)
+        assert survivor.stop() == 0
+        survivor.serve(None, "--backup", folder.name)
+        survivor.wait_for_log("its recovery has dropped them")
 
 
 def test_an_expired_certificate_is_no_damage_of_the_log(node: Cluster, tmp_path: Path) -> None:

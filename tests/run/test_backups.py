@@ -181,16 +181,24 @@ def test_a_fresh_folder_starts_again_after_a_restore(hosts, store):
     assert "another folder" in refused.stderr
 
 
-def test_a_volume_that_is_set_back_is_noticed(host, store):
+@pytest.mark.parametrize(("remedy", "rows"), [("restore", ["1", "2", "3"]), ("take-over", ["1", "3"])])
+def test_a_volume_that_is_set_back_is_noticed(host, store, remedy, rows):
     host.once("--backup", store, program=insert(1))
     shutil.copytree(host.dir, "volume", ignore=lambda folder, names: [it for it in names if Path(folder, it).is_socket()])
     assert "set back" not in host.once("--backup", store, program=insert(2)).stderr
     shutil.rmtree(host.dir)
     os.rename("volume", host.dir)
-    log = host.once("--backup", store, program=insert(3)).stderr
-    [(time, name)] = re.findall(r"set back.*--time (\S+) --database (app.db_\w+)", log)
+    host.start("--backup", store).wait_for_log("its data directory was set back")
+    if remedy == "restore":
+        execute(PROGRAM, "restore", host.address, store, "--yes")
+    else:
+        execute(PROGRAM, "backup", host.address, store, "--take-over")
+    host.ready().attach(*insert(3))
+    host.stop()
+    assert stored_rows(store) == rows
+    listed = execute(PROGRAM, "backup", "--list", store).stderr
+    [(time, name)] = re.findall(r"set back.*--time (\S+) --database (app.db_\w+)", listed)
     assert stored_rows(store, "--time", time, path=name) == ["1", "2"]
-    assert "set back" in execute(PROGRAM, "backup", "--list", store).stderr
 
 
 def test_a_backup_of_one_path_restores_that_path_and_leaves_the_others(host, store):
@@ -295,6 +303,9 @@ def test_a_job_that_forks_the_store_fails(hosts, store, both):
     execute(PROGRAM, "backup", old.address, store)
     old.stop()
     hosts(1)[1].once(*both, program=insert(2))
+    # Without --backup nothing holds the old node, and a backup of it makes the store a shared one.
+    execute(PROGRAM, "backup", old.start().ready().address, store)
+    old.stop()
     done = old.once(*both, program=insert(3), check=False)
     assert (done.returncode, "will not bring this node's commits" in done.stderr) == (70, True)
 

@@ -321,6 +321,7 @@ unsafe extern "C" {
     pub(crate) fn dqlitepy_session_open_tls(addresses_csv: *const c_char, db_name: *const c_char, certificate: *const c_char, key: *const c_char, pool: *const c_char, session_out: *mut u64) -> c_int;
     pub(crate) fn dqlitepy_node_hold_clients(handle: u64, exception: *const c_char) -> c_int;
     pub(crate) fn dqlitepy_node_release_clients(handle: u64) -> c_int;
+    pub(crate) fn dqlitepy_node_refuse_writes(handle: u64, reason: *const c_char) -> c_int;
     pub(crate) fn dqlitepy_node_set_note(handle: u64, text: *const c_char) -> c_int;
     pub(crate) fn dqlitepy_session_read_pages(session: u64, lineage: u64, index: u64, take: PagesCallback, data: *mut c_void) -> c_int;
     pub(crate) fn dqlitepy_session_hold_databases(session: u64, index_out: *mut u64) -> c_int;

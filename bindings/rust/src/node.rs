@@ -3,7 +3,9 @@
 use std::ffi::c_int;
 use std::path::Path;
 
-use crate::call::{c_address, c_database, c_members, c_path, check, output, parse_json, text_output, unreadable};
+use crate::call::{
+    c_address, c_database, c_members, c_path, c_string, check, output, parse_json, text_output, unreadable,
+};
 use crate::connection::Connection;
 use crate::error::Result;
 use crate::ffi;
@@ -176,6 +178,13 @@ impl Node {
     pub fn release_clients(&self) -> Result<()> {
         // SAFETY: the function takes any number.
         check(unsafe { ffi::dqlitepy_node_release_clients(self.handle) })
+    }
+
+    /// Makes each commit fail with `reason` while this node leads, except those of leases. An empty text ends that.
+    pub fn refuse_writes(&self, reason: &str) -> Result<()> {
+        let reason = c_string(reason, "the reason")?;
+        // SAFETY: the string lives through the call.
+        check(unsafe { ffi::dqlitepy_node_refuse_writes(self.handle, reason.as_ptr()) })
     }
 
     /// Opens a database, which is created if it does not exist.

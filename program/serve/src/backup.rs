@@ -12,12 +12,13 @@ use dqlitepy::Node;
 use dqlitepy_backup::clock::Time;
 use dqlitepy_backup::cluster::connection::Connection;
 use dqlitepy_backup::cluster::source::{CLAIM_DATABASE, Remote};
-use dqlitepy_backup::continuous::election;
 use dqlitepy_backup::continuous::overview::Overview;
 use dqlitepy_backup::continuous::task::{STOP_WITHIN, Task, watch_age};
+use dqlitepy_backup::continuous::{election, lag};
 use dqlitepy_backup::format::codec::Recipients;
 use dqlitepy_backup::format::names::ClusterId;
 use dqlitepy_backup::moment::Moment;
+use dqlitepy_backup::restore::behind;
 use dqlitepy_backup::restore::founding::{FirstStart, Member};
 use dqlitepy_backup::restore::successor::{self, Waiting};
 use dqlitepy_backup::store;
@@ -60,6 +61,15 @@ pub struct NodeOptions {
     #[arg(long, value_name = "KEY", env = "DQLITEPY_BACKUP_RECIPIENT", help_heading = "Backup")]
     #[arg(value_delimiter = ',', requires = "backup")]
     backup_recipient: Vec<String>,
+    /// A lone node on tmpfs or a container's own file system refuses writes once its store has failed to take one for so long; off for never [default: 5m]
+    #[arg(
+        long,
+        value_name = "DURATION",
+        env = "DQLITEPY_BACKUP_MAX_LAG",
+        help_heading = "Backup"
+    )]
+    #[arg(value_parser = parse_lag, requires = "backup")]
+    backup_max_lag: Option<Duration>,
     /// If this start founds the cluster, fill it with the newest backups in this store. A new store needs `backup --create`
     #[arg(long, value_name = "STORE", env = "DQLITEPY_RESTORE_FROM", help_heading = "Backup")]
     restore_from: Option<String>,
@@ -164,10 +174,13 @@ pub(crate) struct NodeBackup {
     needs_files: bool,
     /// `--cluster` names no other member.
     lists_only_itself: bool,
+    /// The directory has data, and its cluster has no other member, whatever `--cluster` says.
+    resumes_alone: bool,
     wait_for_predecessor: Option<Duration>,
+    max_lag: Option<Duration>,
     has_signal: Arc<AtomicBool>,
-    /// The backup, and the thread that watches its age.
-    tasks: Option<(Task, Task)>,
+    /// The backup, and the threads that watch its age.
+    tasks: Option<(Task, Vec<Task>)>,
 }
 
 impl NodeBackup {
@@ -205,7 +218,9 @@ impl NodeBackup {
             first_start,
             needs_files: options.needs_files,
             lists_only_itself: cluster.split(',').all(|member| ["", address].contains(&member.trim())),
+            resumes_alone: false,
             wait_for_predecessor: options.wait_for_predecessor,
+            max_lag: options.backup_max_lag,
             has_signal: Arc::default(),
             tasks: None,
         })
@@ -243,7 +258,11 @@ impl NodeBackup {
 
     /// Reads the data directory, which may be slow. So it must not run before the probes answer.
     fn is_alone(&self) -> bool {
-        self.lists_only_itself && !dqlitepy::directory_addresses(&self.directory).is_ok_and(|members| members.len() > 1)
+        self.lists_only_itself && !self.has_other_members()
+    }
+
+    fn has_other_members(&self) -> bool {
+        dqlitepy::directory_addresses(&self.directory).is_ok_and(|members| members.len() > 1)
     }
 
     /// The backup, if it goes to the store from which the node restores.
@@ -253,11 +272,7 @@ impl NodeBackup {
 
     /// Waits for the node that this one replaces, and notes the length of the log. Makes clients wait if the cluster may have to
     /// be restored, or if their writes may reach no backup. Returns true if they wait. The node must not have started.
-    pub(crate) fn before_start(&self, node: &Node, waiting: Waiting<'_>) -> Result<bool> {
-        let holds_clients = self.first_start.is_some() || (self.continuation().is_some() && self.is_alone());
-        if holds_clients {
-            node.hold_clients(CLAIM_DATABASE)?;
-        }
+    pub(crate) fn before_start(&mut self, node: &Node, waiting: Waiting<'_>) -> Result<bool> {
         if let Some(limit) = self.wait_for_predecessor {
             // A node that joins others would wait for its own cluster's backup.
             let job = self
@@ -265,12 +280,22 @@ impl NodeBackup {
                 .filter(|_| self.is_alone() && self.first_start.is_some());
             successor::await_predecessor(&self.directory, job, limit, waiting)?;
         }
-        if let Some(job) = self.job.as_ref().filter(|_| self.is_alone())
+        if let Some(job) = &self.job
+            && !self.has_other_members()
             && let Ok(found) = dqlitepy::inspect_directory(&self.directory)
             && found["members"].as_array().is_some_and(|members| members.len() == 1)
             && let Some(index) = found["last_index"].as_u64()
         {
-            job.lone_start.get_or_init(|| (Moment::now(), index));
+            // A recovered node often keeps the list of its lost cluster.
+            self.resumes_alone = self.first_start.is_none() && found["cluster_id"].is_string();
+            if self.lists_only_itself {
+                job.lone_start.get_or_init(|| (Moment::now(), index));
+            }
+        }
+        let holds_clients =
+            self.first_start.is_some() || self.resumes_alone || (self.continuation().is_some() && self.is_alone());
+        if holds_clients {
+            node.hold_clients(if self.first_start.is_some() { CLAIM_DATABASE } else { "" })?;
         }
         Ok(holds_clients)
     }
@@ -279,7 +304,7 @@ impl NodeBackup {
     /// cancelled that. A new lone node that is refused its store fails after `patience`.
     pub(crate) fn start(
         &mut self,
-        node: &Node,
+        node: &Arc<Node>,
         is_stopping: &dyn Fn() -> bool,
         patience: Duration,
         waiting: Waiting<'_>,
@@ -311,18 +336,19 @@ impl NodeBackup {
             }
             completed?;
         }
+        if let Some(job) = self.job.as_ref().filter(|_| self.resumes_alone) {
+            let held = behind::hold(job, &self.directory, &self.address, patience, waiting);
+            if is_stopping() {
+                return Ok(false);
+            }
+            held?;
+        }
         // Only a lone node waits for its store.
         if !self.is_alone() {
             node.release_clients()?;
         }
         if let Some(job) = self.job.as_ref().filter(|_| self.continues_store) {
-            let checked = if self.is_alone() && !job.expects_successor {
-                successor::refuse_replaced(job, patience, waiting)
-            } else {
-                Ok(())
-            };
-            let claimed =
-                checked.and_then(|()| successor::claim(&self.directory, job, self.is_alone(), patience, waiting));
+            let claimed = successor::claim(&self.directory, job, self.is_alone(), patience, waiting);
             if is_stopping() {
                 return Ok(false);
             }
@@ -338,10 +364,16 @@ impl NodeBackup {
                 log::warn!("{warning}");
             }
             let address = self.address.clone();
-            let watch = watch_age(Arc::clone(&job.metrics))?;
+            let mut watch = vec![watch_age(Arc::clone(&job.metrics))?];
+            watch.extend(lag::limit(&job, node, &self.directory, self.max_lag)?);
             self.tasks = Some((Task::start(move |stop| election::run(&job, address, &stop))?, watch));
         }
         Ok(true)
+    }
+
+    /// Limits the wait of `finish` as a signal does.
+    pub(crate) fn hurry(&self) {
+        self.has_signal.store(true, Ordering::Relaxed);
     }
 
     /// Stores the last changes, and fails unless they are in the store or another member continues the backup.
@@ -390,6 +422,13 @@ impl NodeBackup {
         {
             log::warn!("the last changes could not be stored in the backup in time");
         }
+    }
+}
+
+fn parse_lag(text: &str) -> std::result::Result<Duration, String> {
+    match text {
+        "off" => Ok(Duration::MAX),
+        _ => parse_duration(text).map_err(|error| format!("{error}, or off")),
     }
 }
 

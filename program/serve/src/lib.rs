@@ -33,6 +33,8 @@ pub use status::has_database;
 
 /// The exit code after which a restart does not help.
 pub const NEEDS_OPERATOR: i32 = 78;
+/// The exit code of a requested stop whose last commits may be in no backup. `run` has the same.
+const UNSTORED: i32 = 70;
 
 /// How often the node's state is checked, in case the log has dropped the message about its failure.
 const CHECK: Duration = Duration::from_secs(10);
@@ -60,5 +62,12 @@ pub fn serve(options: &Serve) -> Result<i32> {
             sql::stop(&sql, &server);
         }
     }
-    server.stop()
+    let stored = match server.service.failure() {
+        None => server.finish_backup_soon(),
+        Some(_) => Ok(()),
+    };
+    if let Err(failure) = &stored {
+        report_error(&failure.message);
+    }
+    server.stop().map(|code| if stored.is_ok() { code } else { UNSTORED })
 }

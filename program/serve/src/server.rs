@@ -169,6 +169,12 @@ impl<'a> Server<'a> {
         self.backup.finish()
     }
 
+    /// Like `finish_backup`, but never waits for longer than after a signal.
+    pub(super) fn finish_backup_soon(&mut self) -> Result<()> {
+        self.backup.hurry();
+        self.backup.finish()
+    }
+
     /// Tells the readiness probe, systemd and the log that the start is complete.
     pub fn announce(&mut self) -> Result<()> {
         self.starting = None;

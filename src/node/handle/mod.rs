@@ -145,6 +145,18 @@ impl Node {
         self.config.lock().hold.end();
     }
 
+    /// Makes commits fail with `reason`, or succeed again if it is empty.
+    pub(crate) fn refuse_writes(&self, reason: &str) -> Result<()> {
+        let config = self.config.lock();
+        if config.is_shared {
+            return Err(Error::misuse(
+                "a shared node cannot refuse writes, because another process may run it: start it without `shared`",
+            ));
+        }
+        reason.clone_into(&mut config.write_refusal.lock());
+        Ok(())
+    }
+
     pub(crate) fn set_leader_priority(&self, priority: LeaderPriority) -> Result<()> {
         let phase = self.phase();
         match &*phase {

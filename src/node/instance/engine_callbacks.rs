@@ -67,7 +67,7 @@ pub(crate) struct EngineCallbacks {
     is_list_unsynced: AtomicBool,
     identity: ClusterIdentity,
     /// Where the log ended before a recovery added its own entries.
-    recovered_at: Mutex<u64>,
+    recovered_at: Mutex<(u64, u64)>,
     pub(crate) foreign: ForeignMembers,
     /// Whether the leader no longer lists this node as a member.
     removed: AtomicBool,
@@ -124,7 +124,7 @@ impl EngineCallbacks {
         let callbacks = Self {
             identity: ClusterIdentity::load(&dir),
             foreign: ForeignMembers::default(),
-            recovered_at: Mutex::new(0),
+            recovered_at: Mutex::default(),
             removed: AtomicBool::new(false),
             has_data: AtomicBool::new(false),
             traffic: Arc::default(),

@@ -181,6 +181,7 @@ impl Instance {
             fetches_pages: true,
             extensions: &set.extensions,
             sessions: set.sessions,
+            write_refusal: Arc::clone(&self.config.write_refusal),
             strangers: strangers(&listener::Limits::default()),
         };
         let listed = set.extensions.all.iter().map(|it| (it.name.clone(), it.checksum));

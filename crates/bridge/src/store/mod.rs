@@ -20,8 +20,8 @@ mod vfs;
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 
 use dqlitepy_core::store::{self, CHECKPOINT_FORMAT, FileMode, Store};
 use parking_lot::Mutex;
@@ -51,11 +51,20 @@ impl StorageMode {
     }
 }
 
+/// Lets the node's program refuse all commits.
+pub struct WriteRefusal {
+    /// The message of the error, or an empty text while the node may commit.
+    pub reason: Arc<Mutex<String>>,
+    /// The one database that is never refused.
+    pub exempt: &'static str,
+}
+
 /// A node's page store, with its memory budget and its directory.
 pub struct Storage {
     pub store: Arc<Store>,
     pub budget: Budget,
     pub failures: Arc<failures::Failures>,
+    pub write_refusal: OnceLock<WriteRefusal>,
     heap: heap::Heap,
     dir: PathBuf,
     /// The file that holds the databases' pages. None if the node keeps them in memory.
@@ -109,6 +118,7 @@ impl Storage {
     fn of_parts(store: Arc<Store>, budget: Budget, dir: &Path, file: Option<Arc<PageFile>>) -> Arc<Self> {
         Arc::new(Self {
             failures: failures::Failures::new(dir, &store),
+            write_refusal: OnceLock::new(),
             heap: heap::Heap::default(),
             store,
             budget,

@@ -155,6 +155,13 @@ impl File {
 
     fn admit_submitted(&mut self, transaction: &Transaction) -> Result<()> {
         let reserved = self.connection.reservation.take().map(|it| it.pages);
+        if let Some(refusal) = self.storage.write_refusal.get()
+            && let reason = refusal.reason.lock()
+            && !reason.is_empty()
+            && self.connection.name() != refusal.exempt.as_bytes()
+        {
+            return Err(Fault::Refused(reason.clone()));
+        }
         if transaction.has_spilled() {
             self.storage.store.check_large_transactions()?;
         }

@@ -70,6 +70,9 @@ impl Header {
 }
 
 impl<'a> Request<'a> {
+    /// The OPEN flag with which a session passes a node that holds its clients until a restore. [protocol 5]
+    pub const OPEN_FOR_RESTORE: u64 = 32;
+
     /// Appends the request with its header, in the lowest schema (layout version) that can encode it.
     ///
     /// The caller must ensure that no text contains a NUL and that the body is at most [`MAX_REQUEST_BODY`] bytes.

@@ -67,6 +67,14 @@ impl Survey {
     }
 }
 
+/// The last entry of a raft log.
+#[derive(Clone, Copy, Debug)]
+pub struct LogEnd {
+    pub index: u64,
+    /// None if a release before 0.11 has made the recovery, or has passed the cluster's identity on.
+    pub term: Option<u64>,
+}
+
 /// What a read of one database found.
 #[derive(Clone, Copy)]
 pub struct Reading {
@@ -142,8 +150,8 @@ pub trait Source: Send + Sync {
     /// Returns the addresses of all members.
     fn members(&self) -> Result<Vec<String>>;
 
-    /// Returns the clusters that this one was recovered from, each with the last log index that it got, if that is known.
-    fn recovered_from(&self) -> Result<BTreeMap<ClusterId, Option<u64>>>;
+    /// Returns the clusters that this one was recovered from, each with the end of the log that it got, if that is known.
+    fn recovered_from(&self) -> Result<BTreeMap<ClusterId, Option<LogEnd>>>;
 
     /// Makes the leader keep the present state of all databases.
     fn hold(&self, cluster: ClusterId) -> Result<Hold>;
@@ -263,13 +271,14 @@ impl Source for Remote {
         Ok(members.into_iter().map(|member| member.address).collect())
     }
 
-    fn recovered_from(&self) -> Result<BTreeMap<ClusterId, Option<u64>>> {
+    fn recovered_from(&self) -> Result<BTreeMap<ClusterId, Option<LogEnd>>> {
         let client = self.connection.client()?;
         let status = client.status(&client.leader()?)?;
         let ids = status["recovered_from"].as_array().into_iter().flatten();
         let source = |(at, id): (usize, &serde_json::Value)| {
-            let index = status["recovered_at"][at].as_u64();
-            Some((ClusterId::parse(id.as_str()?).ok()?, index))
+            let term = status["recovered_terms"][at].as_u64();
+            let end = status["recovered_at"][at].as_u64().map(|index| LogEnd { index, term });
+            Some((ClusterId::parse(id.as_str()?).ok()?, end))
         };
         Ok(ids.enumerate().filter_map(source).collect())
     }

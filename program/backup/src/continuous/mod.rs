@@ -4,6 +4,7 @@ pub mod election;
 pub mod follow;
 pub mod follower;
 pub mod gate;
+pub mod lag;
 pub mod overview;
 pub mod peers;
 pub mod pool;

@@ -29,6 +29,8 @@ pub enum Note {
     End(HistoryId, End),
     /// The history has writes that the cluster has lost, so retention must not delete it.
     Kept(HistoryId),
+    /// A lone node has found writes in the history that it has lost, and holds its clients until the history is `Kept`.
+    Ahead(HistoryId),
     /// Each step of this history of the folder's catalog follows the states of all databases at its index.
     Cycles(HistoryId),
     /// The database had no tables when it got its path, so it needs no history.
@@ -48,6 +50,7 @@ impl Note {
         let name = match self {
             Self::End(id, end) => format!("{}_{}_{}.end", id.name(), end.index, end.confirmed.compact()),
             Self::Kept(id) => format!("{}.kept", id.name()),
+            Self::Ahead(id) => format!("{}.ahead", id.name()),
             Self::Cycles(id) => format!("{}.cycles", id.name()),
             Self::Empty => "empty".to_owned(),
             Self::Stored(cluster) => format!("{cluster}.stored"),
@@ -67,6 +70,9 @@ impl Note {
         }
         if let Some(history) = name.strip_suffix(".kept") {
             return HistoryId::parse(Format::V2, history).map(Self::Kept);
+        }
+        if let Some(history) = name.strip_suffix(".ahead") {
+            return HistoryId::parse(Format::V2, history).map(Self::Ahead);
         }
         if let Some(history) = name.strip_suffix(".cycles") {
             return HistoryId::parse(Format::V2, history).map(Self::Cycles);
@@ -90,6 +96,7 @@ impl Note {
 pub struct Notes {
     pub ends: BTreeMap<HistoryId, End>,
     pub kept: Vec<HistoryId>,
+    pub ahead: Vec<HistoryId>,
     pub cycles: Vec<HistoryId>,
     pub was_empty: bool,
     pub stored: Vec<ClusterId>,
@@ -103,6 +110,7 @@ impl Notes {
             match Note::parse(&name) {
                 Some(Note::End(id, end)) => notes.ends.extend([(id, end)]),
                 Some(Note::Kept(id)) => notes.kept.push(id),
+                Some(Note::Ahead(id)) => notes.ahead.push(id),
                 Some(Note::Cycles(id)) => notes.cycles.push(id),
                 Some(Note::Empty) => notes.was_empty = true,
                 Some(Note::Stored(cluster)) => notes.stored.push(cluster),

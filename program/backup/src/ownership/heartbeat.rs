@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::descent::FOLDER;
 use crate::clock::Time;
-use crate::cluster::source::Survey;
+use crate::cluster::source::{LogEnd, Survey};
 use crate::format::names::ClusterId;
 use crate::moment::Moment;
 use crate::store::Store;
@@ -77,11 +77,6 @@ pub fn note_stop(store: &dyn Store, cluster: ClusterId, survey: &Survey, is_fina
     );
 }
 
-/// Whether the cluster's last heartbeat has left the store to a successor.
-pub fn is_final(store: &dyn Store, cluster: ClusterId) -> Result<bool> {
-    Ok(read_json(store, &heartbeat_path(cluster))?.is_some_and(|heartbeat| heartbeat["final"] == true))
-}
-
 /// Records a single backup for `last_sign` and `last_single_backup`. A store that forbids replacing files keeps the first record.
 pub fn note_single_backup(store: &dyn Store, cluster: ClusterId, survey: &Survey) {
     let _ = write_sign(store, &single_backup_path(cluster), survey, json!({"stopped": true}));
@@ -113,13 +108,20 @@ pub(crate) fn signers(store: &dyn Store, cluster: ClusterId) -> Result<Vec<(Stri
 
 /// Returns a log index that no write of `term` or an earlier term exceeds, if a backup has seen a later leader. A log whose last
 /// entry has that term can continue beyond the index, but only with entries that were never committed or have changed no table.
-pub fn last_write_of(store: &dyn Store, cluster: ClusterId, term: u64) -> Result<Option<u64>> {
+fn last_write_of(store: &dyn Store, cluster: ClusterId, term: u64) -> Result<Option<u64>> {
     let mut bounds = Vec::new();
     for path in [heartbeat_path(cluster), single_backup_path(cluster)] {
         let sign = read_json(store, &path)?.unwrap_or_default();
         bounds.extend(sign["written"].as_u64().filter(|_| sign["term"].as_u64() > Some(term)));
     }
     Ok(bounds.into_iter().min())
+}
+
+/// Whether a store that has the cluster's log up to the index `stored` may have writes that a log with this `end` lacks. A deposed
+/// leader's log can be longer than the store's, so the index alone does not tell.
+pub fn is_ahead(store: &dyn Store, cluster: ClusterId, stored: u64, end: LogEnd) -> Result<bool> {
+    let last_write = end.term.map_or(Ok(None), |term| last_write_of(store, cluster, term))?;
+    Ok(stored > end.index || last_write.is_some_and(|last| stored >= last))
 }
 
 pub(super) fn forget_signs(store: &dyn Store, cluster: ClusterId) -> Result<()> {

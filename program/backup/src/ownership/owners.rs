@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use dqlitepy_base::failure::Result;
 
 use super::descent::{self, Descent, FOLDER};
+use super::heartbeat::is_ahead;
 use crate::clock::Time;
 use crate::cluster::source::Source;
 use crate::format::names::ClusterId;
@@ -231,7 +232,10 @@ impl Owners {
         let sources = live.recovered_from()?;
         if let Some(source) = self.all().into_iter().find(|owner| sources.contains_key(owner))
             && self.last_claim(cluster).is_none()
-            && digest(store, &self.lineage(source))?.index <= sources[&source]
+            && match (digest(store, &self.lineage(source))?.index, sources[&source]) {
+                (Some(stored), Some(kept)) => !is_ahead(store, source, stored, kept)?,
+                (stored, _) => stored.is_none(),
+            }
         {
             let descent = Descent {
                 cluster,
@@ -260,9 +264,8 @@ impl Owners {
         for owner in self.all().into_iter().filter(|it| !self.dismissed.contains(it)) {
             if let Some(&Some(kept)) = sources.get(&owner)
                 && !self.descents.iter().filter(is_own).any(|it| it.source == owner)
-                && digest(store, &self.lineage(owner))?
-                    .index
-                    .is_some_and(|stored| stored > kept && stored != u64::MAX)
+                && let Some(stored) = digest(store, &self.lineage(owner))?.index.filter(|it| *it != u64::MAX)
+                && is_ahead(store, owner, stored, kept)?
             {
                 return Ok(Some(owner));
             }

@@ -32,6 +32,8 @@ pub enum Staleness {
     Twins,
     /// The cluster was restored from the store, and its backup has not claimed the store yet.
     Unclaimed(String),
+    /// The cluster has lost writes to this database that the store has.
+    SetBack(String),
     /// No backup runs.
     Silent(String),
     /// A restore would fail.

@@ -61,7 +61,7 @@ pub struct Plan {
     /// The cluster whose backups are read.
     pub cluster: ClusterId,
     /// The cluster whose data the plan brings: `cluster`, or its predecessor if it began empty and adds nothing.
-    pub(super) source: ClusterId,
+    pub source: ClusterId,
     /// The digest of the newest states that the plan has seen; None for a restore to a time.
     digest: Option<String>,
     /// Lists the other clusters of the store whose data the source may lack.

@@ -6,24 +6,20 @@
 use std::fs::{self, File, TryLockError};
 use std::io::{ErrorKind, Write};
 use std::path::Path;
-use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
 
 use dqlitepy_base::failure::{Failure, Result};
-use dqlitepy_common::threads::SpawnDetached;
 
 use crate::moment::Moment;
 use crate::ownership::claim::Standing;
-use crate::ownership::heartbeat::{EXPIRY, is_final, write_heartbeat};
+use crate::ownership::heartbeat::{EXPIRY, write_heartbeat};
 use crate::ownership::owners::Owners;
 use crate::temporary::TemporaryFile;
 use crate::writing::job::Job;
 
 const NOTE: &str = "backup-pending";
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// A store that does not answer delays the start of a node with data by this much.
-const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 
 /// Receives the reason for a wait again and again, and returns false to cancel the wait.
 pub type Waiting<'a> = &'a dyn Fn(&str) -> bool;
@@ -160,39 +156,6 @@ pub(crate) fn foresee(job: &Job) -> Result<Standing> {
     })
 }
 
-/// Holds back a lone node that has left all its data to a successor, until `--take-over` or the end of `patience`. Writes
-/// nothing, because a sign of life would make every later restore ask which cluster is meant.
-pub fn refuse_replaced(job: &Arc<Job>, patience: Duration, waiting: Waiting<'_>) -> Result<()> {
-    let ask = || -> Option<bool> {
-        let ((send, answer), job) = (mpsc::channel(), Arc::clone(job));
-        thread::Builder::new()
-            .spawn_detached(move || drop(send.send(is_replaced(&job))))
-            .ok()?;
-        answer.recv_timeout(ANSWER_WITHIN).ok()?.ok()
-    };
-    let (began, mut is_refused) = (Moment::now(), ask() == Some(true));
-    while is_refused {
-        if began.elapsed() >= patience {
-            return Err(Failure::new(REPLACED));
-        }
-        if !waiting(REPLACED) {
-            return Err(Failure::interrupted());
-        }
-        thread::sleep(2 * LOOK_EVERY);
-        is_refused = ask() != Some(false);
-    }
-    Ok(())
-}
-
-pub(crate) fn is_replaced(job: &Job) -> Result<bool> {
-    let (store, cluster) = (&*job.target.store, job.source.glance()?.cluster);
-    let owners = Owners::load(store)?;
-    Ok(owners.has_displaced(cluster) && owners.has_heir(cluster) && is_final(store, cluster)?)
-}
-
-const REPLACED: &str = "this node does not get ready: since its stop, another cluster was restored from its backup and has \
-    continued it, so this data may be outdated. What to do: if that was its successor, start with a new data directory. If it \
-    was a staging copy, run `dqlitepy backup CLUSTER STORE --take-over` for this node while it waits";
 const REFUSED: &str = "this node does not get ready: it was restored from a store that another cluster still used, so its \
     writes would reach no backup. What to do: start again with an empty data directory, after the old container has stopped \
     or with --wait-for-predecessor. Give a staging copy no --backup, or another store";

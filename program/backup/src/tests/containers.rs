@@ -24,9 +24,10 @@ use crate::format::notes::Notes;
 use crate::format::paths::CATALOG;
 use crate::ownership::claim::Standing;
 use crate::ownership::owners::Owners;
+use crate::restore::behind::{self, Behind};
 use crate::restore::folder;
 use crate::restore::plan::{Choice, Plan};
-use crate::restore::successor::{foresee, is_replaced};
+use crate::restore::successor::foresee;
 use crate::temporary::TemporaryFile;
 use crate::writing::job::{Job, Target};
 
@@ -219,17 +220,23 @@ impl Model {
         assert_eq!(self.restored(None), present, "an orderly stop has lost writes");
     }
 
-    fn start_on_volume(&mut self) {
-        self.node.job = job(&self.world, self.node.id);
+    fn job_after_restart(&self) -> Arc<Job> {
+        let job = job(&self.world, self.node.id);
         let now = self.world.state().pass(3000);
         let index = self.world.state().clusters[&self.node.id].index;
-        self.node.job.lone_start.set((now, index)).unwrap();
+        job.lone_start.set((now, index)).unwrap();
+        job
+    }
+
+    fn start_on_volume(&mut self) {
+        self.node.job = self.job_after_restart();
         self.start();
     }
 
     fn restart(&mut self) {
         self.stop();
         self.start_on_volume();
+        assert_eq!(behind::find(&self.node.job).unwrap(), None, "a healthy node is held");
     }
 
     fn plan(&self, named: &[String], time: Option<Time>) -> dqlitepy_base::failure::Result<Plan> {
@@ -324,13 +331,18 @@ impl Model {
             3..9 => self.replace(path),
             9..12 => self.purge(),
             12..14 => {
-                let old = Arc::clone(&self.node.job);
                 self.stop();
-                assert!(!is_replaced(&old).unwrap(), "a node without a successor cannot return");
+                let old = self.job_after_restart();
+                assert_eq!(
+                    behind::find(&old).unwrap(),
+                    None,
+                    "a node without a successor cannot return"
+                );
                 self.deploy();
                 self.write(path);
                 self.restart();
-                assert!(is_replaced(&old).unwrap(), "a replaced node may serve its old data");
+                let found = behind::find(&old).unwrap();
+                assert_eq!(found, Some(Behind::Replaced), "a replaced node may serve its old data");
             }
             14..16 => {
                 self.supervisor = None;

@@ -20,6 +20,7 @@ use super::simulation::{Address, Cluster, Database, Stored, World, for_each_seed
 use crate::archive::catalog;
 use crate::archive::verify;
 use crate::clock::Time;
+use crate::cluster::source::LogEnd;
 use crate::continuous::follow::Supervisor;
 use crate::continuous::task::Stop;
 use crate::format::codec::{Identities, Recipients};
@@ -299,7 +300,8 @@ impl Model {
         let source = self.id(PRODUCTION);
         if self.below(2) == 0 {
             let mut recovered = self.world.state().clusters[&self.id(PRODUCTION)].clone();
-            recovered.recovered_from.insert(source, Some(recovered.index));
+            let (index, term) = (recovered.index, None);
+            recovered.recovered_from.insert(source, Some(LogEnd { index, term }));
             recovered.index += 1;
             self.unproven += 1;
             self.found(PRODUCTION, recovered);

@@ -11,7 +11,7 @@ use twox_hash::XxHash3_64;
 
 use crate::clock::Time;
 use crate::cluster::databases::Listed;
-use crate::cluster::source::{Hold, Reading, Source, Survey, Take};
+use crate::cluster::source::{Hold, LogEnd, Reading, Source, Survey, Take};
 use crate::continuous::follow::Pools;
 use crate::continuous::pool::Pool;
 use crate::format::names::{ClusterId, PAGE};
@@ -42,7 +42,7 @@ pub(super) struct Cluster {
     pub(super) index: u64,
     pub(super) fails_holds: bool,
     pub(super) holds: BTreeMap<u64, BTreeMap<String, Database>>,
-    pub(super) recovered_from: BTreeMap<ClusterId, Option<u64>>,
+    pub(super) recovered_from: BTreeMap<ClusterId, Option<LogEnd>>,
     pub(super) databases: BTreeMap<String, Database>,
 }
 
@@ -278,7 +278,7 @@ impl Source for Address {
         Ok(vec![self.leader()?])
     }
 
-    fn recovered_from(&self) -> Result<BTreeMap<ClusterId, Option<u64>>> {
+    fn recovered_from(&self) -> Result<BTreeMap<ClusterId, Option<LogEnd>>> {
         Ok(self.world.state().running(self.id())?.recovered_from.clone())
     }
 

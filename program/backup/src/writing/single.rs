@@ -11,9 +11,9 @@ use dqlitepy_base::terminal::warn;
 use super::absences;
 use super::files_first::FILES;
 use super::job::Job;
-use super::retention;
 use super::snapshot::Snapshot;
 use super::writer::{Begun, Origin, Writer};
+use super::{retention, setback};
 use crate::archive::{catalog, digest};
 use crate::cluster::databases::cannot_list;
 use crate::cluster::source::Survey;
@@ -56,6 +56,7 @@ pub fn take_over(job: &Job) -> Result<()> {
     owners.record_recovery(store, &*job.source, cluster, digest::of_store)?;
     twins::forget(store, &*job.source, &survey)?;
     owners.record(store, cluster, Event::Forced)?;
+    setback::settle(store, &owners, cluster)?;
     let left = owners.without_heir(cluster);
     if is_new && let Some(warning) = roster::not_carried_over(store, &owners, cluster, &left, digest::of_store) {
         warn(&format!("Warning: {warning}."));

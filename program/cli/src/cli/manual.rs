@@ -75,6 +75,7 @@ const SECTIONS: [(&str, &str); 4] = [
         "0: success. 1: the command or a statement failed; earlier statements stay applied. 2: the arguments are wrong. 3: no \
          leader answered in time; it is safe to repeat the failed statement. 4: it is not known whether the statement was \
          applied; check before you repeat it. 130: interrupted. 141: the reader of the output has closed the pipe.\n\n\
+         serve exits with 70 at a requested stop if its last commits may be missing in the store of --backup.\n\n\
          run exits with the code of its program, or with 69: there is no run to attach to; 70: the node has failed; \
          75: --attach on a waiting host; 78: wrong settings, a program that is not covered, or local data; \
          126, 127: the program is not executable, or is missing.",

@@ -151,6 +151,11 @@ impl Connection {
             database: database.clone(),
             flags: restriction.open_flag()
                 | if self.live.is_for_detours { OPEN_FOR_DETOURS } else { 0 }
+                | if connector.is_for_restore() {
+                    Request::OPEN_FOR_RESTORE
+                } else {
+                    0
+                }
                 | if seeks_leader {
                     OPEN_WRITER | (u64::from(*idle_lock_ms) << 8) | (waited_ms << 32)
                 } else {

@@ -126,10 +126,10 @@ pub(crate) fn damage_of_locked(dir: &Path) -> Result<Option<Damage>> {
     Ok(read(dir, false, Reading::Strict)?.and_then(|directory| directory.damage))
 }
 
-/// Returns the index of the last log entry, or 0 if the log cannot be read. The caller must hold the directory's lock.
-pub(crate) fn last_index_of_locked(dir: &Path) -> u64 {
+/// Returns the term and the index of the last log entry, or zeros if the log cannot be read. The caller must hold the directory's lock.
+pub(crate) fn last_entry_of_locked(dir: &Path) -> (u64, u64) {
     let directory = read(dir, false, Reading::Strict).ok().flatten();
-    directory.map_or(0, |it| it.last().1)
+    directory.map_or((0, 0), |it| it.last())
 }
 
 /// Returns true if a quick check finds that the stored term or vote is damaged, or that the whole log or the manifest is missing.

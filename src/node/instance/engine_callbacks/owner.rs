@@ -15,7 +15,7 @@ use crate::error::{Error, Kind, Result};
 use crate::log;
 use crate::net::{self, Address};
 use crate::node::directory::files::{self, Entry, Join};
-use crate::node::directory::inspect::last_index_of_locked;
+use crate::node::directory::inspect::last_entry_of_locked;
 use crate::node::start::Plan;
 use crate::tls::Tls;
 use crate::wire::{Compatibility, Profile, link};
@@ -87,7 +87,7 @@ impl engine::Owner for EngineCallbacks {
         }
         if plan == Plan::Recover {
             files::remove_join(&self.dir)?;
-            *self.recovered_at.lock() = last_index_of_locked(&self.dir);
+            *self.recovered_at.lock() = last_entry_of_locked(&self.dir);
             return Ok(Start::Alone);
         }
         Ok(Start::AsIs)

@@ -63,6 +63,8 @@ pub struct Identity {
     proofs: Vec<String>,
     /// The index of the last log entry that this cluster has of each predecessor. Releases before 0.8 neither write nor copy it.
     inherited: Vec<(ClusterId, u64)>,
+    /// The term of the log's last entry at each recovery. Releases before 0.11 neither write nor copy it.
+    last_terms: Vec<(ClusterId, u64)>,
 }
 
 impl Identity {
@@ -77,6 +79,7 @@ impl Identity {
             replaced: Vec::new(),
             proofs: Vec::new(),
             inherited: Vec::new(),
+            last_terms: Vec::new(),
         }
     }
 
@@ -89,14 +92,16 @@ impl Identity {
         identity.replaced.extend(former.replaced);
         identity.proofs = former.proofs;
         identity.inherited = former.inherited;
+        identity.last_terms = former.last_terms;
         identity.shorten();
         identity
     }
 
     /// Notes where the log ended before the recovery from `former`. That also limits what is left of the earlier predecessors.
-    pub fn inherit(&mut self, former: ClusterId, last_index: u64) {
+    pub fn inherit(&mut self, former: ClusterId, (last_term, last_index): (u64, u64)) {
         self.inherited.iter_mut().for_each(|it| it.1 = it.1.min(last_index));
         self.inherited.insert(0, (former, last_index));
+        self.last_terms.insert(0, (former, last_term));
         self.shorten();
     }
 
@@ -106,12 +111,19 @@ impl Identity {
         self.recovered_from().into_iter().map(index).collect()
     }
 
+    /// Returns, for each cluster of `recovered_from`, the term in which the recovered log ended, if that is known.
+    pub fn recovered_terms(&self) -> Vec<Option<u64>> {
+        let term = |id| self.last_terms.iter().find(|it| it.0 == id).map(|it| it.1);
+        self.recovered_from().into_iter().map(term).collect()
+    }
+
     fn shorten(&mut self) {
         while self.to_string().len() > LONGEST_TEXT {
             if self.proofs.pop().is_none() {
                 self.replaced.pop();
                 let known = self.recovered_from();
                 self.inherited.retain(|(id, _)| known.contains(id));
+                self.last_terms.retain(|(id, _)| known.contains(id));
             }
         }
     }
@@ -177,17 +189,21 @@ impl Identity {
             .clone()
             .filter_map(|line| Some(line.strip_prefix("proof ")?.to_owned()))
             .collect();
-        let position = |line: &str| {
-            let (id, index) = line.strip_prefix("inherits ")?.split_once(' ')?;
-            Some((ClusterId::parse(id).ok()?, index.parse().ok()?))
+        let numbers = |start: &str| {
+            let number = |line: &str| {
+                let (id, number) = line.strip_prefix(start)?.split_once(' ')?;
+                Some((ClusterId::parse(id).ok()?, number.parse().ok()?))
+            };
+            lines.clone().filter_map(number).collect()
         };
-        let inherited = lines.clone().filter_map(position).collect();
+        let (inherited, last_terms) = (numbers("inherits "), numbers("term "));
         let replaced = lines.filter_map(member).collect();
         (id != ClusterId::UNKNOWN && text.len() <= LONGEST_TEXT).then_some(Self {
             id,
             replaced,
             proofs,
             inherited,
+            last_terms,
         })
     }
 }
@@ -200,6 +216,9 @@ impl fmt::Display for Identity {
             .try_for_each(|(id, address)| writeln!(f, "replaces {id} {address}"))?;
         for (id, index) in &self.inherited {
             writeln!(f, "inherits {id} {index}")?;
+        }
+        for (id, term) in &self.last_terms {
+            writeln!(f, "term {id} {term}")?;
         }
         self.proofs.iter().try_for_each(|proof| writeln!(f, "proof {proof}"))
     }
@@ -248,7 +267,7 @@ mod tests {
         for _ in 0..200 {
             let former = identity.id;
             identity = Identity::recovered(Some(identity), vec!["a:1".to_owned()]);
-            identity.inherit(former, 7);
+            identity.inherit(former, (2, 7));
             assert_eq!(identity.recovered_at()[0], Some(7));
             assert!(Identity::parse(&identity.to_string()).unwrap().replaces(former, "a:1"));
         }
@@ -261,11 +280,12 @@ mod tests {
             let former = identity.id;
             identity = Identity::recovered(Some(identity), vec!["a:1".to_owned(), "b:1".to_owned()]);
             if let Some(index) = last_index {
-                identity.inherit(former, index);
+                identity.inherit(former, (index + 1, index));
             }
         }
         let parsed = Identity::parse(&identity.to_string()).unwrap();
         assert_eq!(parsed.recovered_at(), [Some(7), Some(7), Some(5), None]);
+        assert_eq!(parsed.recovered_terms(), [Some(8), Some(10), Some(6), None]);
     }
 
     #[test]

@@ -21,6 +21,8 @@ use crate::net::{Address, parse_csv};
 
 /// The prefix of the optional entry in a client's address list that restricts the client to the cluster with the given id.
 const PIN: &str = "cluster_id=";
+/// The optional entry with which sessions pass a node that holds its clients until a restore.
+pub(super) const FOR_RESTORE: &str = "purpose=restore";
 
 /// The timeout for asking the nodes in the client's address list which cluster they belong to.
 const VOTE: Duration = Duration::from_secs(1);
@@ -39,6 +41,8 @@ pub(super) fn parse_list(csv: &str) -> Result<(Vec<Address>, Option<ClusterId>, 
             pinned.replace(id).is_some_and(|other| other != id)
         } else if entry.trim() == FIRST {
             keeps_first = true;
+            false
+        } else if entry.trim() == FOR_RESTORE {
             false
         } else if let Some(found) = LoneLock::parse(entry) {
             lock = Some(found);

@@ -13,7 +13,7 @@ use crate::client::connection::interrupt::{Wake, WakeSlot, interrupted};
 use crate::client::connection::queries::{Member, members, term};
 use crate::client::connection::successor::{FindSuccessor, SilentLeader};
 use crate::client::connection::{Broken, Conn, before_fallback};
-use crate::client::leader::cluster_choice::{ClusterChoice, parse_list};
+use crate::client::leader::cluster_choice::{ClusterChoice, FOR_RESTORE, parse_list};
 use crate::client::leader::contacts::Contacts;
 use crate::client::leader::dialer::{Dialer, Local};
 use crate::client::leader::expected::Expected;
@@ -44,6 +44,7 @@ pub struct Connector {
     patience: Patience,
     host_node: Option<Arc<HostNode>>,
     opening: Option<Arc<Opening>>,
+    is_for_restore: bool,
 }
 
 /// The timeouts for a node's response to a LEADER request.
@@ -69,7 +70,14 @@ impl Connector {
     /// Creates a connector from a comma-separated address list. An entry `cluster_id=` or `member=` restricts it to a cluster.
     pub fn of_list(csv: &str) -> Result<Self> {
         let (addresses, pinned, expected) = parse_list(csv)?;
-        Ok(Self::new(None, addresses).pinned(pinned).expecting(expected))
+        let mut connector = Self::new(None, addresses).pinned(pinned).expecting(expected);
+        connector.is_for_restore = csv.split(',').any(|entry| entry.trim() == FOR_RESTORE);
+        Ok(connector)
+    }
+
+    /// Returns true if the list has the entry `purpose=restore`.
+    pub fn is_for_restore(&self) -> bool {
+        self.is_for_restore
     }
 
     /// Makes the connector accept only a leader of the cluster `id`.
@@ -111,6 +119,7 @@ impl Connector {
             led_last: Arc::default(),
             host_node: None,
             opening: None,
+            is_for_restore: false,
             patience: Patience {
                 alone: limits::QUICK,
                 in_search: limits::PROBE,
@@ -169,6 +178,7 @@ impl Connector {
             patience: self.patience,
             host_node: self.host_node.clone(),
             opening: None,
+            is_for_restore: self.is_for_restore,
         }
     }
 

@@ -29,6 +29,7 @@ pub struct Status {
     pub cluster_id: Option<ClusterId>,
     pub recovered_from: Vec<ClusterId>,
     pub recovered_at: Vec<Option<u64>>,
+    pub recovered_terms: Vec<Option<u64>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -98,6 +99,11 @@ impl Client {
             cluster_id: node.cluster_id(),
             recovered_from: node.identity.as_ref().map(Identity::recovered_from).unwrap_or_default(),
             recovered_at: node.identity.as_ref().map(Identity::recovered_at).unwrap_or_default(),
+            recovered_terms: node
+                .identity
+                .as_ref()
+                .map(Identity::recovered_terms)
+                .unwrap_or_default(),
             profile: node.profile,
         })
     }

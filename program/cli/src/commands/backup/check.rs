@@ -11,6 +11,7 @@ use dqlitepy_backup::ownership::owners::Owners;
 use dqlitepy_backup::ownership::twins;
 use dqlitepy_backup::restore::freshness::{Staleness, judge};
 use dqlitepy_backup::store::{self, Store};
+use dqlitepy_backup::writing::setback;
 use dqlitepy_base::failure::Result;
 use dqlitepy_base::terminal::warn;
 use dqlitepy_cluster::Finding;
@@ -36,7 +37,15 @@ pub(crate) fn check_store(cluster: &Cluster, store: &str) -> Result<Vec<Finding>
         if twins::has_written(&*store, &source, &survey)? {
             return Ok(Some(Staleness::Twins));
         }
-        let ahead = Owners::load(&*store)?.ahead_of_recovery(&*store, &source, survey.cluster, digest::of_store)?;
+        let owners = Owners::load(&*store)?;
+        // The backup continues meanwhile, so only a survey after the listing can show that the log is shorter.
+        let latest = setback::latest(&*store, &owners, survey.cluster)?;
+        if let Some(length) = source.survey()?.index
+            && let Some(lost) = latest.into_iter().find(|it| it.is_ahead_of(length))
+        {
+            return Ok(Some(Staleness::SetBack(lost.database)));
+        }
+        let ahead = owners.ahead_of_recovery(&*store, &source, survey.cluster, digest::of_store)?;
         let judged = await_backup(&*store, &source, survey, patience, &mut warnings);
         warnings.extend(ahead.map(|former| {
             format!(
@@ -115,6 +124,11 @@ fn explain(judged: Result<Option<Staleness>>) -> Result<Option<(String, &'static
         Ok(Some(Staleness::Unclaimed(text))) => (
             text,
             "if that cluster is gone for good, start `dqlitepy backup --follow`, and give it 15 s to take the store over",
+        ),
+        Ok(Some(Staleness::SetBack(database))) => (
+            format!("has writes to {database} that the cluster has lost, as after a volume was set back"),
+            "keep the users away, and run `dqlitepy restore CLUSTER STORE`. To continue without those writes, run \
+             `dqlitepy backup CLUSTER STORE --take-over`",
         ),
         Ok(Some(Staleness::Silent(text))) => (text, "start `dqlitepy backup --follow`, or read its log"),
         Ok(Some(Staleness::Behind(text) | Staleness::Incomplete(text))) => (

@@ -8,6 +8,7 @@ use dqlitepy_backup::clock::Time;
 use dqlitepy_backup::cluster::source::{Remote, Source};
 use dqlitepy_backup::format::codec::Identities;
 use dqlitepy_backup::format::names::ClusterId;
+use dqlitepy_backup::restore::behind;
 use dqlitepy_backup::restore::files::{Missing, complete};
 use dqlitepy_backup::restore::first_start::require_all;
 use dqlitepy_backup::restore::folder as stored_folder;
@@ -21,7 +22,7 @@ use dqlitepy_base::report;
 use dqlitepy_base::terminal::{Bar, Unit, confirm};
 use dqlitepy_changes::FileState;
 use dqlitepy_changes::missing_rows::RowCopy;
-use dqlitepy_cluster::without_program;
+use dqlitepy_cluster::{Note, without_program};
 use dqlitepy_common::reserved;
 use dqlitepy_common::secret::Secret;
 use dqlitepy_connect::{self as connect, Confirm, Connect, Connection};
@@ -75,6 +76,15 @@ pub(crate) struct Restore {
     connect: Connect,
 }
 
+impl Restore {
+    /// Its sessions pass a node that holds its clients because it is behind its store.
+    fn connection(&self) -> Result<Connection> {
+        let mut connection = connect::connection(&self.first, &self.connect, 600)?;
+        connection.addresses += ",purpose=restore";
+        Ok(connection)
+    }
+}
+
 /// A restore that has chosen the states to bring back.
 struct Run<'a> {
     options: &'a Restore,
@@ -104,7 +114,7 @@ pub(super) fn restore(options: &Restore) -> Result<i32> {
     let has_catalog = |plan: &Plan| plan.choices.iter().any(|choice| choice.database == CATALOG);
     let mut catalog = None;
     if options.output.is_none() && (plan.paths.is_some() || has_catalog(&plan)) {
-        catalog = folder::open(&connect::connection(&options.first, &options.connect, 600)?)?;
+        catalog = folder::open(&options.connection()?)?;
     }
     if options.databases.is_empty() && (catalog.is_some() || options.output.is_some()) {
         folder::leave_out_catalog(&mut plan);
@@ -139,11 +149,7 @@ pub(super) fn restore(options: &Restore) -> Result<i32> {
     let mut missing = Missing::default();
     let copies = match &options.output {
         Some(path) => run.write_file(path).map(|()| Vec::new())?,
-        None => run.fill_cluster(
-            &connect::connection(&options.first, &options.connect, 600)?,
-            &later,
-            &mut missing,
-        )?,
+        None => run.fill_cluster(&options.connection()?, &later, &mut missing)?,
     };
     if options.json {
         let mut databases: Vec<Value> = run.plan.choices.iter().map(Choice::json).collect();
@@ -257,7 +263,7 @@ impl Run<'_> {
         };
         self.show_plan(&[format!("into {label}, but only the rows that are missing there")])?;
         let past = FileState::open(self.fetch(choice, TemporaryFile::new()?)?.path())?;
-        let connection = connect::connection(&options.first, &options.connect, 600)?;
+        let connection = options.connection()?;
         let present = connect::open(&connection, name, false)?;
         let copy = RowCopy::new(&past, &present, &options.missing_rows)?;
         let mut outcome = copy.plan()?;
@@ -384,14 +390,19 @@ impl Run<'_> {
         }
     }
 
-    /// Tells the store where the cluster's data has come from, if all databases were restored. Returns a warning.
+    /// Tells the store where the cluster's data has come from, if all databases were restored. That ends a lone node's hold.
+    /// Returns a warning.
     fn record_descent(&self, connection: &Connection) -> Result<Option<String>> {
         let (named, store) = (&self.options.databases, &*self.store);
         let is_whole = named.is_empty() || stored_databases(store)?.iter().all(|name| named.contains(name));
         if !is_whole || self.options.new_name.is_some() {
             return Ok(None);
         }
-        Ok(self.plan.record_descent(store, cluster_id(connection)?))
+        let cluster = cluster_id(connection)?;
+        match self.plan.record_descent(store, cluster) {
+            None => behind::settle(store, cluster, self.plan.source, holds_clients(connection)?),
+            warning => Ok(warning),
+        }
     }
 
     /// Deletes the records of earlier restores from other sources, so that retention keeps those sources' backups. Does nothing
@@ -459,6 +470,15 @@ impl Run<'_> {
             .filter(is_covered)
             .collect())
     }
+}
+
+fn holds_clients(connection: &Connection) -> Result<bool> {
+    let client = connection.client()?;
+    let status = client.status(&client.leader()?)?;
+    let note = status["note"]
+        .as_str()
+        .and_then(|it| serde_json::from_str::<Note>(it).ok());
+    Ok(note.is_some_and(|it| it.holds_clients))
 }
 
 fn cluster_id(connection: &Connection) -> Result<ClusterId> {

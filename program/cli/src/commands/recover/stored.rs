@@ -1,8 +1,9 @@
 //! Compares the log that a recovery keeps with the cluster's backup, which may have writes that only the lost members had.
 
 use dqlitepy_backup::archive::digest;
+use dqlitepy_backup::cluster::source::LogEnd;
 use dqlitepy_backup::format::names::ClusterId;
-use dqlitepy_backup::ownership::heartbeat::last_write_of;
+use dqlitepy_backup::ownership::heartbeat::is_ahead;
 use dqlitepy_backup::ownership::owners::Owners;
 use dqlitepy_backup::ownership::roster;
 use dqlitepy_backup::store;
@@ -51,11 +52,14 @@ impl Stored {
             quoted(&base.path),
             quoted(store.name())
         );
-        let last_write = last_write_of(&*store, cluster, base.last_term)?;
+        let end = LogEnd {
+            index: base.last_index,
+            term: Some(base.last_term),
+        };
         // The highest value stands for a state without an index.
         Ok(match newest.index.filter(|index| *index != u64::MAX) {
             Some(index) if index > base.last_index => Self::Newer(time.to_string(), command),
-            Some(index) if last_write.is_some_and(|last| index >= last) => Self::Overtaken(time.to_string(), command),
+            Some(index) if is_ahead(&*store, cluster, index, end)? => Self::Overtaken(time.to_string(), command),
             _ => Self::Undecided(time.to_string(), command),
         })
     }

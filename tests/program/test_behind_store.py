@@ -1,0 +1,112 @@
+"""A lone node holds its clients while its backup store has later writes."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import shutil
+import threading
+from pathlib import Path
+
+import pytest
+from mock_store import MockStore
+from stores import KEYS, Folder, fails, ok, query_backup, sql, write_and_wait
+from support import wait_until
+from support.harness import Cluster
+from support.program import Server, run, servers
+
+pytestmark = pytest.mark.usefixtures("isolated")
+
+ROWS = "SELECT count(*) FROM t"
+INSERT = "INSERT INTO t VALUES (1);"
+
+
+def is_held(server: Server, *options: str) -> bool:
+    """Starts the node, and waits until it says whether it serves."""
+    server.serve(None, *options)
+    return wait_until(lambda: re.search("does not get ready| serves /", server.log()), 30, server.log)[0] != " serves /"
+
+
+def advice(server: Server, command: str) -> list[str]:
+    return shlex.split(re.findall(rf"`dqlitepy ({command} .*?)`", server.log())[-1])
+
+
+def stop_and_copy(server: Server, source: Path, target: Path) -> None:
+    assert server.stop() == 0
+    shutil.rmtree(target, ignore_errors=True)
+    shutil.copytree(source, target)
+
+
+def set_back(node: Cluster, store: str) -> None:
+    """Leaves the stopped node with 1 of the store's 21 rows, and without one of its databases."""
+    sql(node, f"CREATE TABLE t(a); {INSERT}")
+    stop_and_copy(node[1], node[1].dir, Path("volume"))
+    node[1].serve()
+    sql(node, INSERT * 20)
+    sql(node, "CREATE TABLE t(a)", "later.db")
+    ok("backup", node.list, store)
+    stop_and_copy(node[1], Path("volume"), node[1].dir)
+
+
+@pytest.mark.parametrize(("remedy", "rows"), [("restore", "21"), ("backup", "1")])
+def test_a_volume_that_was_set_back_waits_for_a_decision(node: Cluster, folder: Folder, remedy: str, rows: str) -> None:
+    server, backup = node[1], ("--backup", folder.name)
+    set_back(node, folder.name)
+    assert is_held(server, *backup)
+    assert "waits for the store" in fails("--timeout", "1", node.list, "app.db", ROWS, code=3)
+    assert "accepts no clients" in fails("status", "--check", node.list)
+    assert server.stop() == 0
+    ok(*advice(server, "extract"))
+    assert Path("FOLDER/app.db").exists()
+    # Writes that make the log longer than the store's do not hide the loss.
+    assert not is_held(server)
+    sql(node, "CREATE TABLE t(a);" + INSERT * 40, "own.db")
+    assert "that the cluster has lost" in fails("status", "--check", *backup, node.list)
+    assert server.stop() == 0
+    assert is_held(server, *backup)
+    ok(*advice(server, remedy), *(["--yes"] if remedy == "restore" else []))
+    assert sql(node, ROWS) == rows
+    write_and_wait(node, folder, 1)
+    assert server.stop() == 0
+    assert not is_held(server, *backup)
+    assert query_backup(folder, ROWS, "--database", "app.db") == [int(rows)]
+
+
+def test_a_silent_store_holds_nobody_then_or_later(node: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    server, store, answers = node[1], "s3://backups/shop", threading.Event()
+    with MockStore() as mock:
+        for name, value in {**KEYS, "AWS_ENDPOINT_URL": mock.url}.items():
+            monkeypatch.setenv(name, value)
+        set_back(node, store)
+        assert not is_held(server)
+        assert "that the cluster has lost" in fails("status", "--check", "--backup", store, node.list)
+        assert server.stop() == 0
+        mock.override = lambda _: answers.wait(60) and None
+        try:
+            assert not is_held(server, "--backup", store)
+        finally:
+            answers.set()
+        assert "without knowing whether" in server.log()
+        wait_until(lambda: sum(key.endswith(".kept") for key in list(mock.objects)) == 2, 30, server.log)
+        assert server.stop() == 0
+        # The history of later.db is still ahead of the node's log.
+        assert not is_held(server, "--backup", store)
+
+
+def test_a_killed_container_does_not_serve_after_its_successor(folder: Folder, tmp_path: Path) -> None:
+    both = ("--restore-from", folder.name, "--backup", folder.name)
+    ok("backup", "--create", folder.name)
+    (tmp_path / "new").mkdir()
+    with servers(tmp_path, 1, *both) as old:
+        write_and_wait(old, folder, 1, f"CREATE TABLE t(a); {INSERT}")
+        old[1].kill()
+        with servers(tmp_path / "new", 1, "--restore-from", folder.name) as new:
+            sql(new, INSERT)
+            # A take-over spares the successor the wait for the old heartbeat.
+            ok("backup", new.list, folder.name, "--take-over")
+        assert is_held(old[1])
+        assert "another cluster has continued its data" in old[1].log()
+        assert run("--timeout", "1", old.list, "app.db", ROWS).returncode == 3
+        ok("restore", old.list, folder.name, "--yes")
+        write_and_wait(old, folder, 2, INSERT)
+        assert query_backup(folder, ROWS) == [3]
