@@ -79,3 +79,9 @@ def test_a_version_1_certificate_is_not_blamed_on_its_key(tmp_path, monkeypatch)
     headers = [der[at : at + 2] + (int.from_bytes(der[at + 2 : at + 4], "big") - 5).to_bytes(2, "big") for at in (0, 4)]
     (tmp_path / "v1").write_bytes(b"".join(headers) + der[13:])
     assert "has X.509 version 1" in run("status", "--cert=v1", "--key=key", free_address()).stderr
+
+
+def test_default_certificates_last_as_long_as_their_authority(tmp_path):
+    assert run("certs", tmp_path / "certs", "db1", "--client", "app").returncode == 0
+    for owner in ("db1", "app"):
+        openssl(f"x509 -noout -checkend {3649 * 86400} -in {tmp_path}/certs/{owner}/cluster.crt")

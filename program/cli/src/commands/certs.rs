@@ -31,7 +31,7 @@ pub(crate) struct Certs {
     #[arg(long = "reader", value_name = "NAME")]
     pub(crate) readers: Vec<String>,
     /// How many days the certificates are valid
-    #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=36500))]
+    #[arg(long, default_value_t = AUTHORITY_DAYS, value_parser = clap::value_parser!(u32).range(1..=36500))]
     pub(crate) days: u32,
     /// A DNS name that all members share: nodes of go-dqlite ask for it instead of the host
     #[arg(long, value_name = "NAME")]
@@ -41,6 +41,7 @@ pub(crate) struct Certs {
     pub(crate) tls_secret: Option<Secret>,
 }
 
+/// Also the default for certificates, because no member starts with an expired one. A stolen key needs a new authority either way.
 const AUTHORITY_DAYS: u32 = 3650;
 
 /// The kind of the certificate that this program has written into a folder, if there is one.
