@@ -56,8 +56,8 @@ def test_a_misspelt_option_gets_the_list_of_options_whatever_the_library_says(ke
     hint = "also has the arguments timeout, busy_timeout, autocommit"
     assert hint in refusal(autocomit=True)
     assert hint in refusal("file:app.db?autocommit=yes")
-    assert hint not in refusal(voters=0)
-    monkeypatch.setattr("libdqlitepy._library.taken", lambda _: "other words")
+    assert hint not in refusal(voters=0, timeout_ms=1000)
+    monkeypatch.setattr("libdqlitepy._library.taken", lambda _: "other words on autocomit")
     assert re.match(f"other words.*{hint}", refusal(autocomit=True))
 
 
