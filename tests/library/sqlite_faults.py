@@ -103,8 +103,8 @@ CURED = {
         [(1,)],
     ),
     "table_from_casts": Case(
-        """CREATE TABLE d AS SELECT CAST(5 AS REAL) mg UNION ALL SELECT CAST(9 AS REAL) UNION ALL SELECT NULL UNION ALL SELECT 7.0;
-        UPDATE d SET mg = mg""",
+        """CREATE TABLE d AS SELECT CAST(5 AS REAL) mg UNION ALL SELECT CAST(9 AS REAL)
+        UNION ALL SELECT NULL UNION ALL SELECT 7.0; UPDATE d SET mg = mg""",
         "SELECT mg / 2 FROM d",
         [(2.5,), (4.5,), (None,), (3.5,)],
     ),
