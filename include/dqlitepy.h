@@ -3794,6 +3794,7 @@ int dqlitepy_client_set_weight(dqlitepy_handle handle,
  * - `problem`: null, or why the node's files or another member's certificate would make its next start fail.
  * - `checked_ms_ago`: the age of that result, or null if there is none. A call begins the next check, so repeat it for a newer one.
  * - `volatile`: true if the data directory is on tmpfs or overlayfs.
+ * - `listed_elsewhere`: true if the node is alone, and another running cluster has a member at its address. Since 0.11.0.
  * - `settings`: the `key` and the `value` of each setting that members should share. `must_agree` is true if a difference can
  *   cost data or the service.
  *

@@ -24,7 +24,7 @@ mod statements;
 use dqlitepy_client::fake_replies;
 use dqlitepy_client::{client, net, tls};
 use dqlitepy_common::secret;
-use dqlitepy_core::{consensus, error, freshness, page_cache, pages, raft_log, receipts, store, wire};
+use dqlitepy_core::{belonging, consensus, error, freshness, page_cache, pages, raft_log, receipts, store, wire};
 #[cfg(any(test, fuzzing))]
 use dqlitepy_os::testing;
 use dqlitepy_os::{fork, limits, log, memory, metrics, sys};

@@ -59,6 +59,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     (
         "node",
         &[
+            "belonging",
             "monitoring",
             "consensus",
             "db",
@@ -120,6 +121,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("net", &["tls"]),
     ("tls", &[]),
     ("wire", &["pages", "receipts", "variation"]),
+    ("belonging", &[]),
     ("receipts", &[]),
     ("metrics", &[]),
     ("memory", &[]),
@@ -151,6 +153,7 @@ const PARTS: &[(&str, &[&str])] = &[
             "config",
             "settings",
             "directory",
+            "survey",
             "start",
             "instance",
             "membership",

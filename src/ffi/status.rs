@@ -75,6 +75,7 @@ use crate::render::Tree;
 /// - `problem`: null, or why the node's files or another member's certificate would make its next start fail.
 /// - `checked_ms_ago`: the age of that result, or null if there is none. A call begins the next check, so repeat it for a newer one.
 /// - `volatile`: true if the data directory is on tmpfs or overlayfs.
+/// - `listed_elsewhere`: true if the node is alone, and another running cluster has a member at its address. Since 0.11.0.
 /// - `settings`: the `key` and the `value` of each setting that members should share. `must_agree` is true if a difference can
 ///   cost data or the service.
 ///
@@ -284,6 +285,7 @@ fn setup(setup: &Setup) -> Tree {
         ("problem", setup.problem.as_deref().map_or(Tree::Null, Tree::text)),
         ("checked_ms_ago", number(setup.checked_ms_ago)),
         ("volatile", Tree::Flag(setup.is_volatile)),
+        ("listed_elsewhere", Tree::Flag(setup.is_listed_elsewhere)),
         ("settings", settings),
     ])
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use crate::belonging::Bootstrap;
 use crate::client::{ClusterId, Targets};
 use crate::engine::Snapshots;
 use crate::engine::extensions::Extensions;
@@ -49,6 +50,8 @@ pub(crate) struct Config {
     pub(crate) has_workers: bool,
     /// Whether the settings of the environment and the process have been added. A takeover does not read them again.
     pub(crate) is_complete: bool,
+    /// The error for a start that would found a cluster, if this node must only join one or continue with its data.
+    pub(crate) founding_refusal: Option<Error>,
 }
 
 impl Config {
@@ -82,7 +85,7 @@ impl Config {
             cluster,
             bind: None,
             options: Options {
-                bootstrap: Bootstrap::of_environment()?,
+                bootstrap: bootstrap_of_environment()?,
                 ..Options::default()
             },
             tls: None,
@@ -94,6 +97,7 @@ impl Config {
             is_shared: switch_of_environment("DQLITEPY_SHARED")?.unwrap_or(false),
             has_workers: false,
             is_complete: false,
+            founding_refusal: None,
         })
     }
 }
@@ -256,36 +260,22 @@ impl Goal {
     }
 }
 
-/// Whether a node with an empty data directory may create a new cluster.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Bootstrap {
-    /// The first node of the list creates the cluster, after all others have answered that they are empty. So does a node that lists
-    /// no other.
-    #[default]
-    Unanimous,
-    Never,
-    /// The node creates the cluster, wherever it stands in the list, unless a listed node answers that it belongs to a cluster.
-    Force,
+/// `name` is the key or the variable, for the error.
+pub(crate) fn parse_bootstrap(word: &str, name: &str) -> Result<Bootstrap> {
+    match word {
+        "unanimous" | "auto" => Ok(Bootstrap::Unanimous),
+        "never" => Ok(Bootstrap::Never),
+        "force" => Ok(Bootstrap::Force),
+        _ => Err(Error::invalid(format!(
+            "{name} is {word:?}; it must be unanimous, never or force"
+        ))),
+    }
 }
 
-impl Bootstrap {
-    /// `name` is the key or the variable, for the error.
-    pub(crate) fn parse(word: &str, name: &str) -> Result<Self> {
-        match word {
-            "unanimous" | "auto" => Ok(Self::Unanimous),
-            "never" => Ok(Self::Never),
-            "force" => Ok(Self::Force),
-            _ => Err(Error::invalid(format!(
-                "{name} is {word:?}; it must be unanimous, never or force"
-            ))),
-        }
-    }
-
-    fn of_environment() -> Result<Self> {
-        const NAME: &str = "DQLITEPY_BOOTSTRAP";
-        match std::env::var_os(NAME).unwrap_or_default().to_string_lossy().trim() {
-            "" => Ok(Self::default()),
-            word => Self::parse(word, NAME),
-        }
+fn bootstrap_of_environment() -> Result<Bootstrap> {
+    const NAME: &str = "DQLITEPY_BOOTSTRAP";
+    match std::env::var_os(NAME).unwrap_or_default().to_string_lossy().trim() {
+        "" => Ok(Bootstrap::default()),
+        word => parse_bootstrap(word, NAME),
     }
 }

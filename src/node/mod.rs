@@ -13,10 +13,11 @@ mod membership;
 mod replica;
 pub(crate) mod settings;
 mod start;
+mod survey;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub(crate) use config::{Access, Bootstrap, Config, Goal, switch_of_environment};
+pub(crate) use config::{Access, Config, Goal, switch_of_environment};
 pub(crate) use directory::claims::STARTS;
 pub(crate) use directory::files::{Entry, load_info};
 pub(crate) use directory::inspect::{Directory, Extraction, addresses, extract, inspect, verify};
@@ -26,4 +27,5 @@ pub(crate) use handle::health::Probe;
 pub(crate) use handle::keeper::{Keeper, Place};
 pub(crate) use handle::metrics::{figures, metrics_of_all};
 
+pub(crate) use crate::belonging::Bootstrap;
 pub(crate) use crate::wire::LeaderPriority;

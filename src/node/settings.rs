@@ -15,7 +15,7 @@ use crate::engine::{Snapshots, Trailing};
 use crate::error::{Error, Result};
 use crate::monitoring::Limits;
 use crate::net::Address;
-use crate::node::config::{Access, Bootstrap, Config};
+use crate::node::config::{Access, Config, parse_bootstrap};
 use crate::wire::LeaderPriority::{Normal, Preferred};
 use crate::wire::{Profile, SharedSetting};
 use crate::{limits, memory};
@@ -83,7 +83,7 @@ pub(crate) static ALL: &[Setting] = &[
         .value(|it| text(it.id)), // Reload: no
     // `unanimous`, `never` or `force`: when an empty node [founds a cluster](../operating/clusters.md#forming-one). `auto` means
     // `unanimous`. Default: `unanimous`
-    parsed("bootstrap", |it, to| Bootstrap::parse(to.text, to.key).map(|mode| it.options.bootstrap = mode))
+    parsed("bootstrap", |it, to| parse_bootstrap(to.text, to.key).map(|mode| it.options.bootstrap = mode))
         .value(|it| text(it.options.bootstrap as u8)),
     // where the node listens. Default: `address`
     parsed("bind", |it, to| Address::parse_listen(to.text, "bind address").map(|at| it.bind = Some(at)))

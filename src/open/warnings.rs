@@ -1,7 +1,6 @@
 //! Warns of likely mistakes that `open` must not refuse, because working programs make them too.
 
 use std::collections::BTreeSet;
-use std::env;
 
 use parking_lot::Mutex;
 
@@ -9,6 +8,7 @@ use super::uri::Uri;
 use crate::fork::PerProcess;
 use crate::log;
 use crate::node::settings;
+use crate::settings::is_ignored;
 
 /// The variables that only the program reads, without their prefix.
 const OF_THE_PROGRAM: &str = "DIR ID ADDRESS BIND CLUSTER CLUSTER_ID VOTERS STANDBYS FAILURE_DOMAIN PREFERRED_LEADER \
@@ -28,12 +28,7 @@ pub(super) fn once(warning: &str) {
 
 /// Shows no values, because some are secrets.
 pub(super) fn of_variables(uri: &Uri) {
-    let is_set = |name: &str| env::var_os(format!("DQLITEPY_{name}")).is_some_and(|it| !it.is_empty());
-    // `dqlitepy run` has read them, and its program inherits them.
-    if is_set("RUN_FOLDER") {
-        return;
-    }
-    for name in OF_THE_PROGRAM.split(' ').filter(|name| is_set(name)) {
+    for name in OF_THE_PROGRAM.split(' ').filter(|name| is_ignored(name)) {
         let key = if name == "ID" {
             "node_id".to_owned()
         } else {

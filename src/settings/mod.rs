@@ -7,9 +7,11 @@ mod opener;
 mod path;
 mod role;
 mod strict;
+mod variables;
 
 pub(crate) use keys::{Cluster, Settings, doubt_about_dir, needs_node};
 pub(crate) use lookup::{look_up, warning_about, was_marker};
 pub(crate) use opener::Opener;
 pub(crate) use path::resolve;
 pub(crate) use role::Role;
+pub(crate) use variables::is_ignored;

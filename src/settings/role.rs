@@ -8,7 +8,10 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use dqlitepy_common::directory::check_parent;
+
 use super::keys::Cluster;
+use super::variables;
 use crate::client::Connector;
 use crate::engine::extensions::Extension;
 use crate::error::{Error, Result};
@@ -142,8 +145,12 @@ fn belongs_to_other_user(settings: &Config) -> bool {
 }
 
 fn make_node(settings: &Config, cluster: &Cluster, tls: Option<Arc<Tls>>) -> Result<Node> {
+    if cluster.members.iter().all(|it| *it == settings.address) {
+        check_parent(&settings.dir).map_err(Error::invalid)?;
+    }
     let mut config = Config {
         tls,
+        founding_refusal: variables::refuse_founding(cluster),
         ..settings.clone()
     };
     let is_symbol = |name: &str| name.chars().all(|it| it.is_ascii_alphanumeric() || it == '_');

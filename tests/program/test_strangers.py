@@ -438,9 +438,10 @@ def three(name, addresses):
 @pytest.mark.usefixtures("isolated")
 def test_a_member_is_not_mistaken_for_that_of_a_cluster_with_the_same_addresses():
     *addresses, new = (free_address() for _ in range(4))
-    # A new node would stop at the missing member's address.
+    # A young node would stop at the missing member's address.
     with serving("lone", addresses[2]):
         fill("lone", "post")
+    grow_older("lone", 3600)
     with three("shop", addresses), serving("lone", addresses[2]):
         with contextlib.closing(libdqlitepy.connect(addresses=addresses[2:], database="app.db")) as reader:
             reader.execute(READ).fetchall()
@@ -496,6 +497,14 @@ def test_a_first_host_without_a_list_fails_the_check_and_founds_no_second_cluste
             assert "order" in output("empty again", "app.db", READ)
 
 
+def grow_older(directory, seconds):
+    """Moves the record of the founding back. None removes it, as in a directory of 0.10."""
+    file = Path(directory, "cluster-id")
+    [(line, founded)] = re.findall(r"(founded (\d+)\n)", text := file.read_text())
+    file.with_suffix(".copy").unlink()
+    file.write_text(text.replace(line, "" if seconds is None else f"founded {int(founded) - seconds}\n"))
+
+
 def leave_directories(addresses):
     """Runs a cluster, backs it up and kills all members. Returns the option with its list."""
     listed = ["--cluster", ",".join(addresses)]
@@ -549,14 +558,82 @@ def test_only_a_young_service_yields_to_members_that_cannot_elect_without_it(siz
         wait_until(lambda: addresses[-1] in Path("old1/cluster.yaml").read_text(), 30)
     with serving("new", addresses[0]) as service:
         fill("new", "new")
-        founded = Path("new/info.yaml").stat().st_mtime - age
-        os.utime("new/info.yaml", (founded, founded))
+        grow_older("new", age)
         with running("old1.log", "serve", "old1", *options):
             wait_until(lambda: TAKEN in log.read_text() or "this node continues" in log.read_text(), 30, log.read_text)
             if age:
                 assert TAKEN not in log.read_text() and output("new", "app.db", READ) == "new\n"
             else:
                 assert TAKEN in log.read_text() and service.wait(30) != 0
+
+
+@pytest.mark.usefixtures("isolated")
+@pytest.mark.parametrize(("size", "past"), [(3, "young"), (2, "young"), (3, "old"), (3, "no record"), (2, "rebuilt")])
+def test_a_restart_does_not_make_a_second_cluster_permanent(size, past):
+    """The first host has lost its disk and has no list. Its script runs a migration, and then the server."""
+    addresses, log = [free_address() for _ in range(size)], Path("new.log")
+    listed = leave_directories(addresses)
+    with serving("migrated", addresses[0], *["--restore-from", "store"] * (past == "rebuilt")):
+        output("--create", "migrated", "app.db", "CREATE TABLE new(a)")
+    # The copy renews the times of all files.
+    shutil.copytree("migrated", "new", copy_function=shutil.copy)
+    if past in ("old", "no record"):
+        grow_older("new", 3600 if past == "old" else None)
+    with contextlib.ExitStack() as stack:
+        service = stack.enter_context(serving("new", addresses[0]))
+        output("status", "--check", "new")
+        for number in range(1, size):
+            stack.enter_context(running(f"old{number}.log", "serve", f"old{number}", *listed))
+        if past == "young":
+            wait_until(lambda: service.poll() is not None, 30, log.read_text)
+            assert TAKEN in log.read_text()
+            return
+        if size == 3:
+            wait_until(lambda: "old" in run("old1", "app.db", READ).stdout, 30)
+        wait_until(lambda: "this node continues" in log.read_text(), 30, log.read_text)
+        done = run("status", "--check", "new")
+        assert done.returncode != 0 and "another running cluster has a member at that address" in done.stdout + done.stderr
+        output("new", "app.db", "INSERT INTO new VALUES (1)")
+
+
+@pytest.mark.usefixtures("isolated")
+def test_a_duplicate_cluster_stays_stopped_until_the_operator_decides():
+    """The first host loses its disk and is forced to found a cluster. A fourth host joins it, and then the old members return."""
+    *addresses, fourth = (free_address() for _ in range(4))
+    options = [*leave_directories(addresses), "--network-latency-ms", "80"]
+    keys = {"cluster": options[1], "network_latency_ms": 80, "timeout_ms": 3000}
+
+    def refusal():
+        try:
+            host("execute(sql)")
+        except Raised as error:
+            return "there are two clusters" in str(error) and str(error)
+
+    def is_listening(address):
+        with socket.socket() as probe:
+            return probe.connect_ex(host_and_port(address)) == 0
+
+    with contextlib.ExitStack() as stack:
+        host = stack.enter_context(worker("new", addresses[0], bootstrap="force", **keys))
+        host("execute = db.open('app.db', autocommit=True, **keys).execute; execute('CREATE TABLE t(a)')")
+        stack.enter_context(serving("fourth", fourth, *options))
+        wait_until(lambda: [it["role"] for it in members("new")] == ["voter"] * 2, 30)
+        for number in (1, 2):
+            stack.enter_context(running(f"old{number}.log", "serve", f"old{number}", *options))
+        said = wait_until(refusal, 60)
+        assert Path("new/replaced").exists() and not is_listening(addresses[0])
+        assert all(it in said for it in ("extract", "is obsolete", "new/replaced"))
+        output("old1", "app.db", "INSERT INTO t VALUES ('still served')")
+
+    # The old cluster is down now, so only the record can stop these starts.
+    with worker("new", addresses[0], **keys) as host, pytest.raises(Raised, match="there are two clusters"):
+        host(INTERFACES["open"])
+    done = run("serve", "new", *options)
+    assert done.returncode != 0 and "there are two clusters" in done.stderr
+    for name in ("new", "fourth"):
+        Path(name, "replaced").unlink(missing_ok=True)
+    with running("new.log", "serve", "new", *options), serving("fourth", fourth, *options):
+        output("new", "app.db", WRITE)
 
 
 @pytest.mark.usefixtures("isolated")

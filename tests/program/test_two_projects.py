@@ -260,6 +260,7 @@ class World:
         victim, stranger = self.random.choice(project.members), self.stranger
         self.stop(victim)
         shutil.rmtree(victim.place)
+        stranger.place.mkdir()
         stranger.spawn([PROGRAM, "serve", stranger.dir, "--address", victim.address])
         self.wait(lambda: stranger.processes[0].poll() is not None, "the end of the node without a list")
         assert "is the address of a member of another cluster" in stranger.log.read_text()

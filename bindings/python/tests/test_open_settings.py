@@ -249,7 +249,8 @@ def test_variables_of_the_program_cause_a_warning_and_nothing_else(process):
     variables -= {"DQLITEPY_BOOTSTRAP", "DQLITEPY_REQUIRE_TLS"}
     assert "DQLITEPY_BACKUP" in variables
     worker = process()
-    worker(f"os.environ.update(dict.fromkeys({variables}, 'hidden')); run({CREATE}); run({READ})")
+    # Some of them prevent a founding.
+    worker(f"run({CREATE}); os.environ.update(dict.fromkeys({variables}, 'hidden')); run({READ})")
     worker(f"os.environ['DQLITEPY_CONFIG'] = 'hidden'; run({READ})")
     logged(worker, "DQLITEPY_CONFIG")
     named = [it.split()[0] for it in logged(worker, "has no effect")[:-1]]
@@ -274,7 +275,7 @@ def test_two_folders_do_not_share_a_database(process, keys):
         refused(worker, second, "bob/app.db would be the same database.*alias=yes")
     for same in ("'./app.db'", "'bob/../app.db'", "'bob/app.db', alias=True", "'file:bob/b.db?database=app.db'"):
         assert worker(f"run({READ}, {same})") == [[7]]
-    worker(f"run({CREATE}, 'bob/app.db', dir='own', address='127.0.0.1:0')")
+    worker(f"os.mkdir('bob'); run({CREATE}, 'bob/app.db', dir='own', address='127.0.0.1:0')")
     worker(
         f"def extension(path, more=''): return sqlite3.connect(f'file:{{path}}?cluster={keys['address']}{{more}}', uri=True)"
     )

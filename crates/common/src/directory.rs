@@ -29,6 +29,21 @@ pub fn open(dir: &Path) -> io::Result<File> {
     Ok(opened)
 }
 
+/// Fails if the parent of `dir` is missing. Call it before a lone node creates `dir`: the parent may lie on a volume that is not
+/// mounted, and the node would serve an empty database there.
+pub fn check_parent(dir: &Path) -> Result<(), String> {
+    let parent = dir.parent().filter(|it| !it.as_os_str().is_empty());
+    match parent.filter(|it| matches!(it.try_exists(), Ok(false))) {
+        Some(parent) => Err(format!(
+            "the folder {} does not exist, so no new database is created in {}. What to do: if the data lies on a volume, mount \
+             it. At a first start, create that folder with `mkdir -p`",
+            parent.display(),
+            dir.display()
+        )),
+        None => Ok(()),
+    }
+}
+
 /// Returns whether a path begins at a descriptor. `run --mount` reaches the files beneath its mount in this way, and with its
 /// links resolved the path would lead into the mount.
 pub fn is_behind_descriptor(path: &Path) -> bool {

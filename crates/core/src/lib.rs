@@ -2,6 +2,7 @@
 //!
 //! The crate opens no file or socket and links no C, so the simulator and the property tests can drive all of it.
 
+pub mod belonging;
 pub mod commit;
 pub mod consensus;
 pub mod error;

@@ -109,6 +109,7 @@ pub(super) struct Setup {
     pub(super) is_current: bool,
     #[serde(default)]
     pub(super) volatile: bool,
+    pub(super) listed_elsewhere: bool,
     #[serde(default)]
     pub(super) settings: Vec<SharedSetting>,
 }

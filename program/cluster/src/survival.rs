@@ -28,6 +28,7 @@ pub fn hazards(survey: &Survey) -> Vec<Finding> {
     }
     for member in &survey.members {
         found.extend(failing_start(member));
+        found.extend(listed_elsewhere(member));
         // A node of another cluster gets no finding about its list, because the remedy would give it our members' addresses.
         let ids = member.cluster_id().zip(survey.cluster_id.as_deref());
         let is_ours = ids.is_none_or(|(its, ours)| its == ours);
@@ -191,6 +192,16 @@ fn missing_list(member: &Member) -> Option<Finding> {
         fault(
             format!("{address} lists no other member, so it would not find them after the loss of its disk"),
             "set `cluster` (--cluster) to the addresses of all members there, and restart it",
+        )
+    })
+}
+
+fn listed_elsewhere(member: &Member) -> Option<Finding> {
+    member.setup()?.listed_elsewhere.then(|| {
+        fault(
+            format!("{} serves alone, while another running cluster has a member at that address", member.address),
+            "the node's log names that cluster. If it is obsolete, stop its members for good; this finding then ends within a \
+             minute. Otherwise the two take separate writes: see \"The cluster's id\" in docs/operating/clusters.md",
         )
     })
 }

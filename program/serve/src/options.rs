@@ -2,8 +2,11 @@
 
 use std::convert::Infallible;
 use std::net::UdpSocket;
+use std::path::Path;
 
 use clap::{Args, ValueEnum};
+use dqlitepy_base::failure::Failure;
+use dqlitepy_common::directory::check_parent;
 use dqlitepy_common::secret::Secret;
 use dqlitepy_connect::SECRET_VARIABLE;
 
@@ -11,7 +14,7 @@ const FURTHER: &str = "Further settings of the node";
 
 #[derive(Args, Debug)]
 pub struct Serve {
-    /// The node's data directory, created if it is missing
+    /// The node's data directory, created if it is missing. A new node without --cluster or --restore-from needs its parent
     #[arg(value_name = "DIR", env = "DQLITEPY_DIR")]
     pub directory: String,
     #[command(flatten)]
@@ -134,6 +137,15 @@ pub struct ServerOptions {
 }
 
 impl ServerOptions {
+    /// Fails if the node would found an empty cluster in a `folder` whose parent is missing.
+    pub fn check_parent(&self, folder: &Path) -> Result<(), Failure> {
+        let is_own = |it: &str| it.is_empty() || Some(it) == self.address.as_deref();
+        match self.cluster.split(',').map(str::trim).all(is_own) && !self.backup.restores() {
+            true => check_parent(folder).map_err(Failure::new),
+            false => Ok(()),
+        }
+    }
+
     /// Returns the options that the library parses and applies, by their keys.
     pub(super) fn settings(&self) -> impl Iterator<Item = (&'static str, String)> {
         fn text(value: Option<impl ToString>) -> Option<String> {

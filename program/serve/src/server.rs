@@ -46,6 +46,7 @@ pub struct Server<'a> {
 impl<'a> Server<'a> {
     /// Checks the options and creates the node, without starting it.
     pub fn new(directory: &'a str, options: &'a ServerOptions) -> Result<Self> {
+        options.check_parent(directory.as_ref())?;
         let address = address(directory, options)?;
         tls_files::protect_keys(directory.as_ref());
         let secrets = options.tls_secret.as_ref().map(TlsSecrets::read).transpose()?;

@@ -4,10 +4,12 @@
 //! and the other members copy it from their leader.
 
 use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 use twox_hash::XxHash3_64;
 
+use crate::belonging::Founding;
 use crate::client::{ClusterId, Identity};
 use crate::error::{Error, Result};
 use crate::log;
@@ -21,11 +23,17 @@ use crate::wire::Release;
 /// the node must have run with such a build, and may have joined another cluster during that run. `ClusterIdentity::load`
 /// therefore discards the stored identity in that case.
 const ALONE: &str = "alone\n";
+/// The beginnings of the lines that precede it.
+const FOUNDED: &str = "founded ";
+const SERVES: &str = "serves ";
+const RESTORED: &str = " restored";
 
 #[derive(Clone)]
 struct Stored {
     identity: Identity,
     alone: bool,
+    /// The line that says when and how a lone node has founded the cluster, or empty.
+    founded: String,
     /// The line of `note_turn`, or empty.
     turn: String,
 }
@@ -43,13 +51,16 @@ impl ClusterIdentity {
         let text = files::read_checked(dir, CLUSTER_ID).ok().flatten().unwrap_or_default();
         let alone = text.ends_with(ALONE);
         let identity = parse_file(&text).filter(|_| !alone || files::load_cluster(dir).len() <= 1);
-        let turn: String = text
-            .split_inclusive('\n')
-            .filter(|it| it.starts_with("serves "))
-            .collect();
+        let line = |start| String::from_iter(text.split_inclusive('\n').filter(|it| it.starts_with(start)));
+        let (founded, turn) = (line(FOUNDED), line(SERVES));
         Self {
             dir: dir.to_owned(),
-            stored: Mutex::new(identity.map(|identity| Stored { identity, alone, turn })),
+            stored: Mutex::new(identity.map(|identity| Stored {
+                identity,
+                alone,
+                founded,
+                turn,
+            })),
         }
     }
 
@@ -91,7 +102,7 @@ impl ClusterIdentity {
             return Ok(());
         };
         let old = files::read_checked(&self.dir, CLUSTER_ID)?.unwrap_or_default();
-        let is_kept = |line: &&str| *line == ALONE || line.starts_with("serves ");
+        let is_kept = |line: &&str| *line == ALONE || line.starts_with(FOUNDED) || line.starts_with(SERVES);
         let end: String = old.split_inclusive('\n').filter(is_kept).collect();
         let text = file_text(&stored.identity, &end);
         match old.contains(&release_line()) || text == old {
@@ -100,9 +111,31 @@ impl ClusterIdentity {
         }
     }
 
-    /// Generates and stores the identity of the cluster that this node founds.
-    pub(crate) fn found(&self) -> Result<()> {
-        self.store(Identity::random(), true)
+    /// Generates and stores the identity of the cluster that this node founds. `is_restore` is true if a backup is to fill it.
+    pub(crate) fn found(&self, is_restore: bool) -> Result<()> {
+        let (seconds, way) = (since_1970().as_secs(), if is_restore { RESTORED } else { "" });
+        self.write(Stored {
+            identity: Identity::random(),
+            alone: true,
+            founded: format!("{FOUNDED}{seconds}{way}\n"),
+            turn: String::new(),
+        })
+    }
+
+    /// Reads the record of `found`. The time of a file would not do, because a copy renews it.
+    pub(crate) fn founding(&self) -> Founding {
+        let text = files::read_checked(&self.dir, CLUSTER_ID)
+            .ok()
+            .flatten()
+            .unwrap_or_default();
+        let line = text.lines().find_map(|it| it.strip_prefix(FOUNDED)).unwrap_or_default();
+        let seconds = line.strip_suffix(RESTORED).unwrap_or(line).parse().ok();
+        Founding {
+            // A clock that was set back, as by a power failure, leaves the node young.
+            age: seconds.map(|it| since_1970().saturating_sub(Duration::from_secs(it))),
+            is_restore: line.ends_with(RESTORED),
+            ..Founding::default()
+        }
     }
 
     /// Generates and stores an identity for an existing cluster that has none. `alone` is true if this node is the only member.
@@ -151,17 +184,26 @@ impl ClusterIdentity {
     }
 
     fn store(&self, identity: Identity, alone: bool) -> Result<()> {
-        let turn = String::new();
-        self.write(Stored { identity, alone, turn })
+        let (founded, turn) = Default::default();
+        self.write(Stored {
+            identity,
+            alone,
+            founded,
+            turn,
+        })
     }
 
     fn write(&self, stored: Stored) -> Result<()> {
         let alone = if stored.alone { ALONE } else { "" };
-        let text = file_text(&stored.identity, &format!("{}{alone}", stored.turn));
+        let text = file_text(&stored.identity, &format!("{}{}{alone}", stored.founded, stored.turn));
         // In memory first: the next leader must see a new identity at once, or it would create another one.
         let before = self.stored.lock().replace(stored);
         files::replace(&self.dir, CLUSTER_ID, &text).inspect_err(|_| *self.stored.lock() = before)
     }
+}
+
+fn since_1970() -> Duration {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
 /// Returns a problem if the directory has had a cluster id that no file holds any more. It is severe if no other member can supply
@@ -218,7 +260,7 @@ pub(super) fn parse_file(text: &str) -> Option<Identity> {
 /// Returns the line that `note_turn` stores. The line has a hash of `hosts`, because the file's length is limited. The hash does not
 /// match in a clone with another address or list.
 fn turn(hosts: &[String]) -> String {
-    format!("serves {:016x}\n", XxHash3_64::oneshot(hosts.join(",").as_bytes()))
+    format!("{SERVES}{:016x}\n", XxHash3_64::oneshot(hosts.join(",").as_bytes()))
 }
 
 pub(crate) const REPLACED_ADVICE: &str = "to join the recovered cluster, start the node with an empty data directory, and keep this \
@@ -226,7 +268,7 @@ pub(crate) const REPLACED_ADVICE: &str = "to join the recovered cluster, start t
     \"replaced\" in the data directory";
 
 /// Records in the file `REPLACED` that the cluster `id` is obsolete, because a recovery has created a new cluster from it, or
-/// because its lone node has yielded to another. `reason` is the explanation to store, and may end with its own advice.
+/// because it has yielded to another. `reason` is the explanation to store, and may end with its own advice.
 ///
 /// The record is kept on disk because the new cluster may be unreachable when this node restarts. Without the record, the old
 /// members could resume the obsolete cluster and accept writes that the new cluster never receives.

@@ -77,8 +77,8 @@ pub(crate) struct EngineCallbacks {
     address_check: AddressCheck,
     newcomers: Newcomers,
     pub(crate) withdrawals: Withdrawals,
-    /// Whether the log says that another cluster lists this node's address.
-    pub(crate) has_warned_of_address: AtomicBool,
+    /// When this lone node has last seen that another cluster lists its address.
+    listed_elsewhere: Mutex<Option<Instant>>,
     pub(super) hold: OnceLock<Arc<Hold>>,
     /// The rate limiter for log lines about refused Raft messages.
     refused: Mutex<Refused>,
@@ -148,7 +148,7 @@ impl EngineCallbacks {
             address_check: AddressCheck::new(),
             newcomers: Newcomers::default(),
             withdrawals: Withdrawals::default(),
-            has_warned_of_address: AtomicBool::new(false),
+            listed_elsewhere: Mutex::default(),
             hold: OnceLock::new(),
             refused: Mutex::default(),
             place: OnceLock::new(),

@@ -198,7 +198,7 @@ impl Instance {
         files::renew_copies(&self.dir);
         let engine = Arc::new(engine);
         let told = doubt::stored_members(&self.dir, &self.me).map_or(Ok(()), |members| tell(&engine, &members));
-        let named = told.and_then(|()| self.callbacks.name_cluster(self.config.goal));
+        let named = told.and_then(|()| self.callbacks.name_cluster(&self.config));
         let listener = match named.and_then(|()| self.open_listener(socket, &engine)) {
             Ok(listener) => listener,
             Err(error) => {

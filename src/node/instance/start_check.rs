@@ -85,6 +85,7 @@ impl StartCheck {
         Setup {
             settings: self.settings.iter().cloned().chain(pools).collect(),
             is_volatile: self.is_volatile,
+            is_listed_elsewhere: false,
             voters: self.voters,
             cluster: self.cluster.clone(),
             validity: self.tls.as_deref().map(Tls::validity),

@@ -28,8 +28,8 @@ impl Withdrawals {
         id == WORD
     }
 
-    pub(crate) fn contains(&self, address: &str) -> bool {
-        self.0.lock().contains(address)
+    pub(crate) fn addresses(&self) -> Vec<String> {
+        self.0.lock().iter().cloned().collect()
     }
 }
 

@@ -18,7 +18,7 @@ use crate::node::config::{Config, Goal};
 use crate::node::directory::busy::DirectoryGuard;
 use crate::node::instance::Instance;
 use crate::node::start::arrival::{self, Arrival};
-use crate::node::start::lists;
+use crate::node::survey::Surveyor;
 use crate::sys;
 pub(super) use steps::{check_recovery, complete, keep_key};
 
@@ -124,7 +124,7 @@ impl<T: Started> Launch<T> {
             && let Some(arrival) = Arrival::look(&config)
             && let Arrival::Early(reason) = self.arrival.get_or_init(|| arrival)
             && DirectoryGuard::is_taken(&config.dir)
-            && lists::is_founder(&config, &self.place)
+            && Surveyor::new(&config).is_founder(&self.place)
         {
             // The start of another handle listens already, and keeps this one waiting for the directory.
             self.state.lock().obstacle = Some(reason.clone());

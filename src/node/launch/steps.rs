@@ -18,16 +18,16 @@ use crate::node::directory::storage_settings;
 use crate::node::directory::tls_settings;
 use crate::node::instance::Instance;
 use crate::node::membership::join;
-use crate::node::membership::lone_node;
 use crate::node::membership::maintenance;
 use crate::node::membership::member_checks;
+use crate::node::membership::standing;
 use crate::node::replica;
 use crate::node::start::foreign_files;
 use crate::node::start::healing;
 use crate::node::start::new_files::{NewFiles, listen};
 use crate::node::start::occupied;
 use crate::node::start::reachability;
-use crate::node::start::{Pause, Plan, lists, plan};
+use crate::node::start::{Pause, Plan, founding, plan};
 
 /// Starts a node. If this process already runs a node on the directory of `config`, attaches to that node instead.
 pub(crate) fn start_or_attach(config: &Config, pause: Pause<'_>) -> Result<Arc<Instance>> {
@@ -184,7 +184,7 @@ fn open(config: &Config, known: Option<Entry>, pause: Pause<'_>) -> Result<Resul
             plan
         }
         Err(error) if waits_to_found(config, &error) => {
-            let _listener = lists::announce_founder(config, listener)?;
+            let _listener = founding::announce_founder(config, listener)?;
             return Err(await_hosts(config, &me, known.as_ref(), error, pause)?);
         }
         plan => plan?,
@@ -200,16 +200,11 @@ fn open(config: &Config, known: Option<Entry>, pause: Pause<'_>) -> Result<Resul
     match Instance::open(config, me, known, plan, foreign, (listener, bound), join::follow) {
         Ok(instance) => {
             if may_be_split {
-                lone_node::await_turn(&instance, pause)?;
+                standing::await_turn(&instance, pause)?;
             } else if plan == Plan::Bootstrap {
-                lone_node::note_founding(&instance);
-            } else if plan == Plan::Restart
-                && let Ok(status) = instance.status()
-                && let Some(other) =
-                    lone_node::find(&instance, &status, &Arc::default()).filter(|other| other.is_certain)
-            {
-                // cluster.yaml names members that the log lacks.
-                return Err(other.yield_to(&instance));
+                standing::note_founding(&instance);
+            } else if plan == Plan::Restart {
+                standing::after_restart(&instance)?;
             }
             config.hold.set_unchecked(false);
             Ok(Ok(instance))

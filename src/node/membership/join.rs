@@ -12,8 +12,8 @@ use crate::node::directory::files;
 use crate::node::directory::files::entry;
 use crate::node::instance::Instance;
 use crate::node::instance::address_check;
-use crate::node::membership::taken_address;
-use crate::node::start::lists;
+use crate::node::membership::standing;
+use crate::node::start::founding;
 use crate::sys;
 
 /// The timeout of one attempt to join. The background thread retries.
@@ -81,7 +81,7 @@ pub(crate) fn attempt(node: &Instance, slot: &Arc<WakeSlot>) -> Result<()> {
 
 /// Fails if no listed host will found a cluster, and logs that once.
 fn check_list(node: &Instance, slot: &Arc<WakeSlot>) -> Result<()> {
-    lists::check_any_founder(node.config(), &node.me().address, slot).inspect_err(|error| {
+    founding::check_any_founder(node.config(), &node.me().address, slot).inspect_err(|error| {
         if error.detail() == Detail::NeedsOperator && node.background().why_unjoined().as_ref() != Some(error) {
             log::warn(format_args!("{error}"));
         }
@@ -139,7 +139,7 @@ pub(crate) fn confirm_newcomer(node: &Arc<Instance>, slot: &Arc<WakeSlot>) -> Re
     let Some((id, address)) = newcomers.take_waiting() else {
         return Ok(());
     };
-    taken_address::check(node, &address)?;
+    standing::check_caller(node, &address, slot)?;
     let deadline = Instant::now() + ANSWER;
     let connector = node.connector(Metrics::new()).for_call(slot);
     let (mut leader, _) = connector.leader(deadline)?;

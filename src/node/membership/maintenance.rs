@@ -16,9 +16,8 @@ use crate::node::instance::Instance;
 use crate::node::instance::background::Background;
 use crate::node::membership::join;
 use crate::node::membership::leadership::Leadership;
-use crate::node::membership::lone_node;
 use crate::node::membership::member_checks::MemberChecks;
-use crate::node::membership::split_cluster::SplitDetector;
+use crate::node::membership::standing::Watch;
 
 /// The interval between two checks of the member list while a change is expected.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -55,7 +54,7 @@ pub(crate) fn run(background: &Background, instance: &Weak<Instance>) {
             known.moves = node.callbacks().moves();
             known.lists = node.callbacks().lists();
             if let Ok(status) = node.status()
-                && let Ok(false) = background.call(|slot| Ok(known.end_if_split(&node, &status, slot)))
+                && let Ok(()) = background.call(|slot| known.watch.look(&node, &status, &known.members, slot))
             {
                 let done = background.call(|slot| look_after(&node, &status, &mut known, slot));
                 let checked = background.call(|slot| known.checks.run(&node, &status, slot));
@@ -66,7 +65,7 @@ pub(crate) fn run(background: &Background, instance: &Weak<Instance>) {
         } else {
             background.set_joined(background.call(|slot| join::attempt(&node, slot)));
         }
-        let lists_strangers = !known.split_detector.strangers(&node, &known.members).is_empty();
+        let lists_strangers = !known.watch.strangers(&node, &known.members).is_empty();
         // The node must be able to end while this thread waits.
         drop(node);
         let pause = match (background.joined(), known.members.len()) {
@@ -113,39 +112,12 @@ struct Maintenance {
     /// sees such a removal. It holds `lists` and the node's last log index at that moment. The file is
     /// updated once the node has applied that index.
     dropped_at: Option<(u64, u64)>,
-    split_detector: SplitDetector,
+    watch: Watch,
     checks: MemberChecks,
     leadership: Leadership,
-    warned_of_split: bool,
 }
 
 impl Maintenance {
-    /// Returns true if the node has stopped serving because of another cluster.
-    fn end_if_split(&mut self, node: &Arc<Instance>, status: &Status, slot: &Arc<WakeSlot>) -> bool {
-        match lone_node::find(node, status, slot) {
-            Some(other) if other.is_certain => {
-                other.yield_to(node);
-                return true;
-            }
-            Some(other) if !self.warned_of_split => {
-                self.warned_of_split = true;
-                let (address, theirs) = (&node.me().address, &other.address);
-                log::warn(format_args!(
-                    "node {} at {address} is alone in its cluster, and the listed node {theirs} in one of its own: clusters \
-                     cannot be merged, so stop the node whose data you do not need, rename its data directory, and start it with \
-                     an empty one that has only its *.crt and *.key files, if any",
-                    node.me().id
-                ));
-            }
-            _ => {}
-        }
-        let Some(verdict) = self.split_detector.look(node, status, &self.members, slot) else {
-            return false;
-        };
-        node.callbacks().lose(verdict);
-        true
-    }
-
     /// Returns true if the cluster is stable. The background thread can then sleep until dqlite reports a change.
     ///
     /// Among other things, the cluster must have a leader and need no role changes. Every configured address must also belong to
@@ -154,7 +126,7 @@ impl Maintenance {
         status.leader != 0
             && self.configuration == Some(status.configuration)
             && self.lists_in_file == node.callbacks().lists()
-            && self.split_detector.strangers(node, &self.members).is_empty()
+            && self.watch.strangers(node, &self.members).is_empty()
             && !(status.leads && self.roles_may_change(node))
             && !node.background().waits_for_vote()
             && !self.checks.is_urgent(node)

@@ -3,33 +3,26 @@
 //!
 //! As part of these checks, this node:
 //!
-//! - stops if a recovery has replaced its cluster,
+//! - stops if a recovery has replaced its cluster (`standing`),
 //! - does not replicate with nodes of another cluster or of an incompatible release,
 //! - learns or creates the cluster's identity,
 //! - writes a log message if the leader has changed, a member is unreachable, or this node was removed.
 
 use std::collections::HashMap;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::client::{ClusterId, Connector, Report, Role, Survey, UPGRADE_ADVICE, WakeSlot, proven_successor};
+use crate::client::{ClusterId, Report, Role, Survey, UPGRADE_ADVICE, WakeSlot};
 use crate::engine::Status;
-use crate::error::{Detail, Error, Result};
+use crate::error::{Error, Result};
 use crate::limits;
 use crate::log;
-use crate::metrics::Metrics;
-use crate::net::is_tls_mismatch;
 use crate::node::config::{Config, Goal};
-use crate::node::directory::cluster_identity::{self, ClusterIdentity};
+use crate::node::directory::cluster_identity::ClusterIdentity;
 use crate::node::directory::files::{self, Entry};
 use crate::node::instance::Instance;
-use crate::node::membership::taken_address;
-
-/// The timeout for asking all other members for their state while this node is running.
-const ANSWER: Duration = Duration::from_secs(1);
-/// The timeout for asking the other members for their state during startup.
-const ANSWER_AT_START: Duration = Duration::from_millis(500);
+use crate::node::membership::{standing, taken_address};
+use crate::node::survey::{self, Surveyor};
 
 /// The normal minimum interval between two polls of the other members' state.
 const USUAL: Duration = Duration::from_secs(5);
@@ -56,8 +49,7 @@ pub(crate) fn check_upgrade(config: &Config) -> Result<()> {
     if config.goal == Goal::Recover || identity.has_own_release() {
         return Ok(());
     }
-    let connector = Connector::new(None, Vec::new()).secured(config.tls.clone());
-    let survey = connector.survey(&stored_others(config, &me), Instant::now() + ANSWER_AT_START, |_| false)?;
+    let survey = Surveyor::new(config).ask(&stored_others(config, &me), survey::BRIEF, |_| false)?;
     for report in survey.reports.iter().filter(|it| it.node.cluster_id() == Some(id)) {
         if let Err(conflict) = report.node.check_release() {
             return Err(Error::misuse(format!(
@@ -76,7 +68,7 @@ fn stored_others(config: &Config, me: &Entry) -> Vec<String> {
 }
 
 /// Asks the other members at startup which cluster they belong to, and returns the addresses at which a foreign node answers.
-/// Fails if a forced recovery has replaced this node's cluster with a new one. `known` is the content of info.yaml.
+/// Fails if the node must not serve. `known` is the content of info.yaml.
 pub(crate) fn before_start(config: &Config, known: Option<&Entry>) -> Result<Vec<String>> {
     let identity = ClusterIdentity::load(&config.dir);
     let (Some(me), Some(id)) = (known, identity.id()) else {
@@ -85,25 +77,12 @@ pub(crate) fn before_start(config: &Config, known: Option<&Entry>) -> Result<Vec
     if config.goal == Goal::Recover {
         return Ok(Vec::new());
     }
-    if let Some((reason, advice)) = cluster_identity::replacement(&config.dir) {
-        // A recovery replaces only a cluster that has had another member.
-        let detail = if identity.is_alone() {
-            Detail::Yielded
-        } else {
-            Detail::None
-        };
-        return Err(Error::misuse(format!("{reason}; {advice}")).with_detail(detail));
-    }
     let others = stored_others(config, me);
-    let connector = Connector::new(None, Vec::new()).secured(config.tls.clone());
-    let has_leader = |reports: &[Report]| own_leader(id, reports).is_some();
-    let mut survey = connector.survey(&others, Instant::now() + ANSWER_AT_START, has_leader)?;
-    let successors = successors(id, &survey, config);
-    if !successors.is_empty() {
-        ask_named_leaders(&connector, me, &mut survey)?;
-    }
-    check_not_replaced(id, &successors, &survey.reports, &config.dir)?;
-    Ok(update_foreign(Vec::new(), me, Some(id), &survey.reports))
+    let reports = standing::before_start(config, &me.address, others.clone())?
+        .survey
+        .reports;
+    let of_members = reports.iter().filter(|it| others.contains(&it.address));
+    Ok(update_foreign(Vec::new(), me, Some(id), of_members))
 }
 
 /// The state of the periodic check that asks the other members which cluster they belong to.
@@ -140,17 +119,15 @@ impl MemberChecks {
         callbacks.foreign.begin_check();
         let (moves, others) = (callbacks.moves(), callbacks.others());
         let others: Vec<String> = others.iter().map(ToString::to_string).collect();
-        let connector = node.connector(Metrics::new()).for_call(slot);
-        let mut survey = connector.survey(&others, Instant::now() + ANSWER, |_| false)?;
+        let survey = standing::poll(node, status, others.clone(), slot)?.survey;
         if status.leads {
             self.log_lost_members(node, &survey);
         } else {
             self.missed.clear();
-            ask_named_leaders(&connector, node.me(), &mut survey)?;
         }
         self.surveyed = Some(Instant::now());
         let id = callbacks.identity().id();
-        compare(node, id, &others, &survey);
+        note_foreign(node, id, &others, &survey.reports);
         if id.is_none() {
             learn_identity(node, status, &survey.reports, moves)?;
         }
@@ -236,36 +213,12 @@ impl MemberChecks {
     }
 }
 
-/// Each report in `survey` says which leader its sender follows. This function queries those leaders that have not been queried
-/// yet, and adds their reports to `survey`. Such leaders joined after this node last saw the member list.
-fn ask_named_leaders(connector: &Connector, me: &Entry, survey: &mut Survey) -> Result<()> {
-    let was_asked = |address: &String| {
-        *address == me.address
-            || survey.reports.iter().any(|report| report.address == *address)
-            || survey.silent.iter().any(|(silent, _)| silent == address)
-    };
-    let named = survey.reports.iter().filter_map(|report| report.node.leader.clone());
-    let mut named: Vec<String> = named.filter(|address| !was_asked(address)).collect();
-    named.sort();
-    named.dedup();
-    let more = connector.survey(&named, Instant::now() + ANSWER, |_| false)?;
-    survey.reports.extend(more.reports.into_iter().filter(Report::leads));
-    Ok(())
-}
-
-fn compare(node: &Instance, id: Option<ClusterId>, others: &[String], survey: &Survey) {
-    let (callbacks, reports) = (node.callbacks(), &survey.reports);
-    if let Some(id) = id
-        && let Err(replaced) = check_not_replaced(id, &successors(id, survey, node.config()), reports, node.dir())
-    {
-        callbacks.lose(replaced);
-        // At once, because the engine would go on serving the outdated data to other processes.
-        return node.close_listener();
-    }
-    let mut known = callbacks.foreign.addresses();
+fn note_foreign(node: &Instance, id: Option<ClusterId>, others: &[String], reports: &[Report]) {
+    let foreign = &node.callbacks().foreign;
+    let mut known = foreign.addresses();
     known.retain(|address| others.contains(address));
     let of_members = reports.iter().filter(|report| others.contains(&report.address));
-    callbacks.foreign.set(update_foreign(known, node.me(), id, of_members));
+    foreign.set(update_foreign(known, node.me(), id, of_members));
 }
 
 /// Returns the addresses of the foreign nodes after `reports`, and logs the new ones. A node that does not answer stays foreign.
@@ -304,68 +257,6 @@ fn why_foreign(id: Option<ClusterId>, report: &Report) -> Option<String> {
             )
         }),
     }
-}
-
-fn own_leader(id: ClusterId, reports: &[Report]) -> Option<&Report> {
-    reports.iter().find(|it| it.leads() && it.node.cluster_id() == Some(id))
-}
-
-/// A node at a member's address whose cluster was recovered from ours.
-struct Successor {
-    address: String,
-    cluster: ClusterId,
-    has_other_tls: bool,
-}
-
-fn successors(id: ClusterId, survey: &Survey, config: &Config) -> Vec<Successor> {
-    let answered = survey
-        .reports
-        .iter()
-        .map(|it| (&it.address, it.node.identity.clone(), false));
-    let ask = |address: &str| proven_successor(address, id, config.tls.as_deref(), Instant::now() + ANSWER);
-    let refusing = survey.silent.iter().filter(|(_, error)| is_tls_mismatch(error));
-    answered
-        .chain(refusing.map(|(address, _)| (address, ask(address), true)))
-        .filter_map(|(address, identity, has_other_tls)| {
-            Some(Successor {
-                cluster: identity.filter(|it| it.replaces(id, address))?.id,
-                address: address.clone(),
-                has_other_tls,
-            })
-        })
-        .collect()
-}
-
-fn check_not_replaced(id: ClusterId, successors: &[Successor], reports: &[Report], dir: &Path) -> Result<()> {
-    // This node's list may be outdated: the address may have left the cluster, and serve for a drill now.
-    let leader = own_leader(id, reports);
-    let is_member = |it: &&Successor| leader.is_none_or(|leader| leader.lists(&it.address));
-    let Some(Successor {
-        address,
-        cluster,
-        has_other_tls,
-    }) = successors.iter().find(is_member)
-    else {
-        return Ok(());
-    };
-    let tls = match has_other_tls {
-        true => ", whose new secret or certificates this host lacks",
-        false => "",
-    };
-    let reason = format!(
-        "this node's cluster {id} was replaced by a recovery: its member's address {address} now belongs to the recovered \
-         cluster {cluster}{tls}. This node does not serve, because its data in {} is outdated",
-        dir.display()
-    );
-    if let Err(error) = cluster_identity::note_replacement(dir, id, &reason) {
-        log::warn(format_args!(
-            "the node's next start will not know of the recovery: {error}"
-        ));
-    }
-    Err(Error::misuse(format!(
-        "{reason}; {}",
-        cluster_identity::REPLACED_ADVICE
-    )))
 }
 
 /// Obtains the cluster's identity. A follower copies it from the leader. A leader copies it from any member, or generates a new

@@ -2,8 +2,8 @@
 
 pub(super) mod join;
 mod leadership;
-pub(super) mod lone_node;
 pub(super) mod maintenance;
 pub(super) mod member_checks;
-pub(super) mod split_cluster;
+pub(super) mod standing;
 mod taken_address;
+mod verdict;

@@ -44,7 +44,7 @@ pub(crate) fn plan(config: &Config, me: &Entry, former: &Entry) -> Result<Option
         return Ok(None);
     }
     let in_log = if has_log { inspect(dir)?.members } else { Vec::new() };
-    // Clones of one directory share the node's id, so a list with that id proves nothing. `lone_node` decides which continues.
+    // Clones of one directory share the node's id, so a list with that id proves nothing. `belonging` decides which continues.
     let is_checked_later = config.goal == Goal::Serve && ClusterIdentity::load(dir).is_alone();
     if let [only] = in_log.as_slice()
         && only.id == me.id

@@ -5,11 +5,11 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::client::{Connector, Report, Role, WakeSlot, is_absent};
+use crate::client::{Report, Role, WakeSlot, is_absent};
 use crate::error::{Detail, Error, Kind, Result};
 use crate::node::config::Config;
 use crate::node::directory::files::{self, Join};
-use crate::node::start::founding::SURVEY;
+use crate::node::survey::{self, Surveyor};
 
 /// The longest wait for the other hosts to join. One of them may be unable to, which its own calls report.
 const OTHERS_JOIN: Duration = Duration::from_secs(5);
@@ -27,7 +27,7 @@ pub(crate) struct WaitingHosts {
     addresses: Vec<String>,
     /// The number of voters that the cluster is to have.
     voters: usize,
-    connector: Connector,
+    surveyor: Surveyor,
 }
 
 /// Returns true if the node lists other hosts, and has never begun to join a cluster.
@@ -43,8 +43,8 @@ impl Arrival {
         let others = config.cluster.iter().filter(|it| **it != config.address);
         let others: Vec<String> = others.map(ToString::to_string).collect();
         let has_leader = |reports: &[Report]| reports.iter().any(|it| it.node.leader.is_some());
-        let connector = Connector::new(None, Vec::new()).secured(config.tls.clone());
-        let survey = connector.survey(&others, Instant::now() + SURVEY, has_leader).ok()?;
+        let surveyor = Surveyor::new(config);
+        let survey = surveyor.ask(&others, survey::PATIENT, has_leader).ok()?;
         if has_leader(&survey.reports) {
             return None;
         }
@@ -56,7 +56,7 @@ impl Arrival {
             return Some(Self::Last(WaitingHosts {
                 addresses,
                 voters: config.options.targets.voters,
-                connector,
+                surveyor,
             }));
         }
         let message = format!(
@@ -74,12 +74,14 @@ impl Arrival {
 impl WaitingHosts {
     /// Blocks until the hosts have joined or stopped, or the time is up. Fails only if `call` is interrupted.
     pub(crate) fn await_joins(&self, call: &Arc<WakeSlot>, deadline: Instant) -> Result<()> {
-        let (connector, deadline) = (
-            self.connector.for_call(call),
+        let (surveyor, deadline) = (
+            self.surveyor.clone().for_call(call),
             deadline.min(Instant::now() + OTHERS_JOIN),
         );
         let any_waits = |reports: &[Report]| !reports.iter().all(|it| self.has_joined(it));
-        while Instant::now() < deadline && any_waits(&connector.survey(&self.addresses, deadline, any_waits)?.reports) {
+        while let Some(left) = deadline.checked_duration_since(Instant::now())
+            && any_waits(&surveyor.ask(&self.addresses, left, any_waits)?.reports)
+        {
             call.pause(POLL)?;
         }
         Ok(())

@@ -5,7 +5,6 @@ pub(super) mod arrival;
 pub(super) mod foreign_files;
 pub(super) mod founding;
 pub(super) mod healing;
-pub(super) mod lists;
 pub(super) mod new_files;
 pub(super) mod occupied;
 pub(super) mod plan;

@@ -1,8 +1,8 @@
 //! Decides whether a starting node creates a new cluster, joins an existing one, or continues with the data on its disk.
 
+use crate::belonging::Bootstrap;
 use crate::client::Role;
 use crate::error::{Error, Result};
-use crate::node::config::Bootstrap;
 use crate::node::config::Config;
 use crate::node::config::Goal;
 use crate::node::directory::cluster_identity::ClusterIdentity;

@@ -9,7 +9,7 @@ use crate::node::config::Config;
 use crate::node::directory::files::{self, Entry, Join};
 use crate::node::directory::inspect::inspect;
 use crate::node::directory::target::is_stranger;
-use crate::node::start::lists;
+use crate::node::survey::Surveyor;
 
 /// The state that another node reports: its leader, its member list, and whether that node may vote.
 struct Answer {
@@ -53,7 +53,7 @@ fn check_others(config: &Config, others: &[String], former: Option<&Entry>) -> R
         // The former address of a container often passes to an unrelated node.
         let is_former = former.is_some_and(|former| former.address == *other);
         let Some(answer) = ask(other)? else {
-            if !is_former && has_other_tls(other, config.tls.as_deref()) && !lists::is_founder(config, other) {
+            if !is_former && has_other_tls(other, config.tls.as_deref()) && !Surveyor::new(config).is_founder(other) {
                 return Err(Error::misuse(format!(
                     "a node runs at {other} and may lead the cluster, but cannot be asked with this node's TLS settings. \
                      What to do: if the cluster works, start this node with its present secret or certificates. \

@@ -7,6 +7,9 @@ use super::cursor::{Cursor, Malformed, put_text, put_u64};
 const LONGEST_LIST: usize = 2500;
 const LONGEST_PROBLEM: usize = 1000;
 
+const VOLATILE: u64 = 1;
+const LISTED_ELSEWHERE: u64 = 2;
+
 /// Says which cluster the operator intends, and whether the node could start again.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Setup {
@@ -21,6 +24,8 @@ pub struct Setup {
     pub problem: Option<String>,
     /// Whether a reboot empties the data directory.
     pub is_volatile: bool,
+    /// Whether the node is alone, and another running cluster has a member at its address.
+    pub is_listed_elsewhere: bool,
     pub settings: Vec<SharedSetting>,
 }
 
@@ -46,7 +51,8 @@ impl Setup {
         put_text(list.as_bytes(), out);
         let problem = self.problem.as_deref().unwrap_or_default().as_bytes();
         put_text(&problem[..problem.len().min(LONGEST_PROBLEM)], out);
-        put_u64(self.is_volatile.into(), out);
+        let flags = u64::from(self.is_volatile) * VOLATILE + u64::from(self.is_listed_elsewhere) * LISTED_ELSEWHERE;
+        put_u64(flags, out);
         put_u64(self.settings.len() as u64, out);
         for setting in &self.settings {
             put_text(setting.key.as_bytes(), out);
@@ -68,9 +74,10 @@ impl Setup {
             validity: (end != 0).then_some((start, end)),
             checked_ms_ago: (age != u64::MAX).then_some(age),
             problem: Some(text(from, "problem")?).filter(|it| !it.is_empty()),
-            is_volatile: from.u64("setup flags")? & 1 != 0,
-            settings: Vec::new(),
+            ..Self::default()
         };
+        let flags = from.u64("setup flags")?;
+        (setup.is_volatile, setup.is_listed_elsewhere) = (flags & VOLATILE != 0, flags & LISTED_ELSEWHERE != 0);
         for _ in 0..from.u64("number of settings")? {
             setup.settings.push(SharedSetting {
                 key: text(from, "key")?,

@@ -292,6 +292,10 @@ fn create_folders(options: &Run) -> Result<Rule> {
             path.display()
         ))
     };
+    options.node.check_parent(root)?;
+    if !directory.starts_with(root) {
+        options.node.check_parent(&directory)?;
+    }
     fs::create_dir_all(root).map_err(|error| failed(root, "--databases", error))?;
     let option = if options.dir.is_some() { "--dir" } else { "--databases" };
     DirBuilder::new()

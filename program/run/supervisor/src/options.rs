@@ -31,7 +31,7 @@ use super::check::Check;
     "Where the node keeps its databases [default: as the directory does; file for a new one with --databases]"
 )))]
 pub struct Run {
-    /// Replicate every SQLite database below this folder, which is created if it is missing
+    /// Replicate every SQLite database below this folder, which is created if it is missing. A new node without --cluster or --restore-from needs its parent
     #[arg(long, value_name = "FOLDER", required_unless_present = "attach")]
     pub(super) databases: Option<PathBuf>,
     /// Keep matching files local: a name such as '*.bak', or a path in the folder such as cache/thumbnails. May be repeated

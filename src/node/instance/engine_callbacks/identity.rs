@@ -6,7 +6,7 @@ use super::EngineCallbacks;
 use crate::client::{Connector, Identity};
 use crate::error::{Kind, Result};
 use crate::log;
-use crate::node::config::Goal;
+use crate::node::config::{Config, Goal};
 use crate::node::directory::cluster_identity::ClusterIdentity;
 use crate::node::directory::files::{self, Entry};
 use crate::node::directory::{rehearsal, tls_settings};
@@ -14,6 +14,8 @@ use crate::node::start::Plan;
 
 /// How long the listener waits for a peer that has not named its cluster. `MemberChecks` asks a slower one again.
 const ASK_PEER: Duration = Duration::from_millis(200);
+/// Members tell a node at a member's address every few seconds. After this silence they count as stopped.
+const LISTED_FOR: Duration = Duration::from_secs(30);
 
 impl EngineCallbacks {
     /// Returns a connector for `dial_member`, which needs no running node.
@@ -46,6 +48,17 @@ impl EngineCallbacks {
     pub(crate) fn is_other_cluster(&self, address: &str) -> bool {
         self.other_clusters.lock().iter().any(|other| other == address)
             && !self.others.lock().iter().any(|other| other.to_string() == address)
+    }
+
+    /// Records that a running cluster lists this lone node's address. Returns true if that was known.
+    pub(crate) fn note_listed_elsewhere(&self) -> bool {
+        let was_known = self.is_listed_elsewhere();
+        *self.listed_elsewhere.lock() = Some(Instant::now());
+        was_known
+    }
+
+    pub(super) fn is_listed_elsewhere(&self) -> bool {
+        self.listed_elsewhere.lock().is_some_and(|it| it.elapsed() < LISTED_FOR)
     }
 
     pub(crate) fn identity(&self) -> &ClusterIdentity {
@@ -97,11 +110,11 @@ impl EngineCallbacks {
     /// Creates the cluster identity if the node is being started to create or recover a cluster. In a recovery, call it only
     /// after the recovery has succeeded, because the members of the old cluster stop serving as soon as they see the new
     /// identity.
-    pub(crate) fn name_cluster(&self, goal: Goal) -> Result<()> {
+    pub(crate) fn name_cluster(&self, config: &Config) -> Result<()> {
         let plan = *self.plan.lock();
         match plan {
-            Plan::Bootstrap if self.identity.id().is_none() => self.identity.found(),
-            Plan::Recover if goal == Goal::Recover => {
+            Plan::Bootstrap if self.identity.id().is_none() => self.identity.found(config.hold.has_begun()),
+            Plan::Recover if config.goal == Goal::Recover => {
                 let members = files::load_cluster(&self.dir).into_iter().chain(self.known.clone());
                 let mut former: Vec<String> = members.map(|member| member.address).collect();
                 former.sort();

@@ -229,7 +229,9 @@ impl engine::Owner for EngineCallbacks {
         let mut bytes = Vec::new();
         if let (Some(note), Some(check)) = (self.note.get(), self.start_check.get()) {
             Profile::encode_note(&note.lock(), &mut bytes);
-            check.report(self.others(), writes).encode(&mut bytes);
+            let mut setup = check.report(self.others(), writes);
+            setup.is_listed_elsewhere = self.is_listed_elsewhere();
+            setup.encode(&mut bytes);
         }
         bytes
     }
