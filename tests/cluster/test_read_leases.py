@@ -85,6 +85,8 @@ def reads_beside_writer(leader, query):
         writer.result()
 
 
+# A node chooses detours by their measured durations, so these two cases need an idle machine.
+@pytest.mark.alone
 def test_a_near_leader_answers_reads_while_commits_are_pending(distant):
     leader, *_, near = with_table(four := distant(4, options={**SLOW_TIMERS, "voters": 3}))
     four.net.shape(2, 3, rtt=80)
@@ -104,6 +106,7 @@ def test_a_near_leader_answers_reads_while_commits_are_pending(distant):
     wait_until(lambda: detours(20) == 0, 20, "the copy answers again")
 
 
+@pytest.mark.alone
 def test_a_session_that_only_reads_connects_for_detours_and_needs_no_connection(distant):
     leader, *_, near = with_table(four := distant(4, options={**SLOW_TIMERS, "voters": 3}))
     four.net.shape(2, 3, rtt=80)
