@@ -113,6 +113,7 @@ def test_a_node_stays_closed_without_the_setting(hosts):
         hosts.serve(1, f"{settings} dqlitepy serve data/db1")
         return rights(hosts, None)
 
+    hosts.ok("mkdir -p data")
     hosts.serve(1, "dqlitepy serve data/db1 --address db1:9001 --require-tls no")
     hosts.ok(*CREATE)
     hosts.ok(STEP_1[0])

@@ -49,7 +49,7 @@ def folder():
 @pytest.mark.parametrize("first", [SERVICE, 0])
 def test_a_write_by_root_leaves_the_directory_to_its_user(folder, first):
     os.chown(folder, SERVICE, SERVICE)
-    path = marker(folder / "app.db", address=support.free_address(), dir="state/data")
+    path = marker(folder / "app.db", address=support.free_address(), dir="state")
     assert run(path, TABLE, first) == run(path, "INSERT INTO t VALUES (1)", 0) == "[]"
     assert {file.stat().st_uid for file in (folder / "state").rglob("*")} == {SERVICE}
     assert run(path, "INSERT INTO t VALUES (2) RETURNING (SELECT min(a) FROM t)", SERVICE) == "[(1,)]"

@@ -31,6 +31,7 @@ def test_every_variable_may_have_quotes_a_comment_and_a_unit(tmp_path):
             "VOTERS": "3",
             "RESTORE_FROM": "",
         }
+        (tmp_path / str(number)).mkdir()
         with Cluster(tmp_path / f"logs{number}", 1, node=Server) as cluster:
             cluster[1].spawn_command(PROGRAM, "serve", **{f"DQLITEPY_{name}": form.format(it) for name, it in values.items()})
             cluster[1].wait_for_log(f" serves {tmp_path}/{number}/data")
