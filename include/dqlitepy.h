@@ -4254,7 +4254,8 @@ int dqlitepy_session_open_tls(const char *addresses_csv,
  *
  * When a client asks to open a database, the node answers as if it were not the leader. The client then retries until it times
  * out. This does not affect sessions opened with dqlitepy_session_open, databases that are already open, or membership requests.
- * Call this function on every member that may become the leader.
+ * Call this function on every member that may become the leader. Only a node that restarts as its cluster's only member, and has
+ * no exception, also makes new members wait.
  *
  * Since 0.11.0, a hold without an exception admits the sessions whose address list has the entry `purpose=restore`, as those of
  * `dqlitepy restore` have.
@@ -4287,8 +4288,7 @@ int dqlitepy_node_release_clients(dqlitepy_handle handle);
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (the node is shared)
  * @since 0.11.0
  */
-int dqlitepy_node_refuse_writes(dqlitepy_handle handle,
-                                const char *reason);
+int dqlitepy_node_refuse_writes(dqlitepy_handle handle, const char *reason);
 
 /**
  * Sets a text that dqlitepy_client_status returns for this node, such as the version or the settings of its program.

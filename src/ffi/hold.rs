@@ -10,7 +10,8 @@ use crate::node::Node;
 ///
 /// When a client asks to open a database, the node answers as if it were not the leader. The client then retries until it times
 /// out. This does not affect sessions opened with dqlitepy_session_open, databases that are already open, or membership requests.
-/// Call this function on every member that may become the leader.
+/// Call this function on every member that may become the leader. Only a node that restarts as its cluster's only member, and has
+/// no exception, also makes new members wait.
 ///
 /// Since 0.11.0, a hold without an exception admits the sessions whose address list has the entry `purpose=restore`, as those of
 /// `dqlitepy restore` have.

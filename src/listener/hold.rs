@@ -24,6 +24,8 @@ pub(crate) struct Hold {
     exception: Mutex<Option<String>>,
     has_begun: AtomicBool,
     is_unchecked: AtomicBool,
+    /// The node has restarted as its cluster's only member.
+    resumes_alone: AtomicBool,
     /// The code and the message with which every request fails.
     refusal: Option<(u64, String)>,
 }
@@ -43,6 +45,10 @@ impl Hold {
     /// Blocks all databases and new members while it is unknown whether the node may serve, independently of a restore.
     pub(crate) fn set_unchecked(&self, is_unchecked: bool) {
         self.is_unchecked.store(is_unchecked, Ordering::Release);
+    }
+
+    pub(crate) fn set_resumes_alone(&self, resumes_alone: bool) {
+        self.resumes_alone.store(resumes_alone, Ordering::Release);
     }
 
     /// Blocks clients from opening any database except `exception`.
@@ -75,6 +81,19 @@ impl Hold {
             return Err(Refused {
                 code: NOT_LEADER,
                 message: "the node is starting, and asks the listed nodes for their clusters".to_owned(),
+            });
+        }
+        // New members would hold nobody, and would serve this node's old data once it has stopped.
+        if header.kind == ADD
+            && self.resumes_alone.load(Ordering::Acquire)
+            && self.exception.lock().as_deref() == Some("")
+        {
+            return Err(Refused {
+                code: NOT_LEADER,
+                message:
+                    "the cluster's only member waits for a restore or for the store of its backup, and accepts members \
+                          afterwards. Its log tells what it waits for"
+                        .to_owned(),
             });
         }
         if !matches!(header.kind, OPEN | DUMP) {

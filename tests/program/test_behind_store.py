@@ -5,13 +5,14 @@ from __future__ import annotations
 import re
 import shlex
 import shutil
+import subprocess
 import threading
 from pathlib import Path
 
 import pytest
 from mock_store import MockStore
-from stores import KEYS, Folder, fails, ok, query_backup, sql, write_and_wait
-from support import wait_until
+from stores import KEYS, RECIPIENT, Folder, fails, ok, query_backup, sql, write_and_wait
+from support import PROGRAM, wait_until
 from support.harness import Cluster
 from support.program import Server, run, servers
 
@@ -21,9 +22,9 @@ ROWS = "SELECT count(*) FROM t"
 INSERT = "INSERT INTO t VALUES (1);"
 
 
-def is_held(server: Server, *options: str) -> bool:
+def is_held(server: Server, *options: str, listed: str | None = None) -> bool:
     """Starts the node, and waits until it says whether it serves."""
-    server.serve(None, *options)
+    server.serve(listed, *options)
     return wait_until(lambda: re.search("does not get ready| serves /", server.log()), 30, server.log)[0] != " serves /"
 
 
@@ -110,3 +111,68 @@ def test_a_killed_container_does_not_serve_after_its_successor(folder: Folder, t
         ok("restore", old.list, folder.name, "--yes")
         write_and_wait(old, folder, 2, INSERT)
         assert query_backup(folder, ROWS) == [3]
+
+
+def test_a_held_node_with_a_list_takes_no_members(node: Cluster, folder: Folder, address: str) -> None:
+    set_back(node, folder.name)
+    assert is_held(node[1], "--backup", folder.name, listed=f"{node.list},{address}")
+    log, command = Path("joins.log"), [PROGRAM, "serve", "joins", "--address", address, "--cluster", f"{node.list},{address}"]
+    with log.open("w") as file, subprocess.Popen(command, stderr=file) as process:
+        try:
+            wait_until(lambda: "accepts members afterwards" in log.read_text(), 60, log.read_text)
+            ok(*advice(node[1], "restore"), "--yes")
+            wait_until(lambda: " serves " in log.read_text(), 60, log.read_text)
+            assert sql(node, ROWS) == "21"
+        finally:
+            process.kill()
+
+
+def test_the_right_volume_serves_after_a_start_on_the_wrong_one(node: Cluster, folder: Folder) -> None:
+    server, backup = node[1], ("--backup", folder.name)
+    sql(node, f"CREATE TABLE t(a); {INSERT}")
+    stop_and_copy(server, server.dir, Path("wrong"))
+    server.serve()
+    sql(node, INSERT * 20)
+    ok("backup", node.list, folder.name)
+    stop_and_copy(server, server.dir, Path("right"))
+    assert not is_held(server)
+    stop_and_copy(server, Path("wrong"), server.dir)
+    assert is_held(server, *backup)
+    stop_and_copy(server, Path("right"), server.dir)
+    assert not is_held(server, *backup)
+    assert sql(node, ROWS) == "21" and not list(Path(folder.name).rglob("*.ahead"))
+
+
+def test_a_slow_store_that_answers_holds_the_node(node: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    store, never = "s3://backups/shop", threading.Event()
+    with MockStore() as mock:
+        for name, value in {**KEYS, "AWS_ENDPOINT_URL": mock.url}.items():
+            monkeypatch.setenv(name, value)
+        set_back(node, store)
+        # The comparison needs several requests in turn, and so takes over 3 s.
+        mock.override = lambda _: never.wait(1.1) or None
+        assert is_held(node[1], "--backup", store)
+
+
+def test_a_recovery_does_not_end_the_hold_of_a_replaced_node(folder: Folder, tmp_path: Path) -> None:
+    both = ("--restore-from", folder.name, "--backup", folder.name)
+    ok("backup", "--create", folder.name)
+    (tmp_path / "new").mkdir()
+    with servers(tmp_path, 1, *both) as old:
+        write_and_wait(old, folder, 1, f"CREATE TABLE t(a); {INSERT}")
+        assert old[1].stop() == 0
+        with servers(tmp_path / "new", 1, *both) as new:
+            write_and_wait(new, folder, 2, INSERT)
+            assert new[1].stop() == 0
+        ok("recover", old[1].dir, "--yes")
+        assert is_held(old[1])
+        ok("restore", old.list, folder.name, "--yes")
+        assert sql(old, ROWS) == "2"
+
+
+def test_a_take_over_leaves_no_plain_copy_in_an_encrypted_store(node: Cluster, folder: Folder) -> None:
+    sql(node, f"CREATE TABLE t(a); {INSERT}")
+    ok("backup", node.list, folder.name, "--recipient", RECIPIENT)
+    assert "add --recipient" in fails("backup", node.list, folder.name, "--take-over")
+    ok("backup", node.list, folder.name, "--take-over", "--recipient", RECIPIENT)
+    assert not list(Path(folder.name).rglob("*.lz4"))

@@ -2,6 +2,8 @@
 
 import contextlib
 import os
+import shutil
+import sqlite3
 import subprocess
 import sys
 from pathlib import Path
@@ -90,3 +92,20 @@ def test_the_variables_spare_other_starts(address):
     subprocess.run(outer, env=os.environ | {"DQLITEPY_CLUSTER": address}, check=True, timeout=90)
     with serving("first", address):
         assert use("open", "joins", free_address(), f"cluster={address}", DQLITEPY_CLUSTER_ID="value") is None
+
+
+def test_an_existing_node_of_run_creates_its_folder_again(address):
+    command = ["run", "--databases", "run/app/folder", "--dir", "data", "--address", address, "--", "true"]
+    os.makedirs("run/app")
+    assert run(*command).returncode == 0
+    shutil.rmtree("run")
+    assert run(*command).returncode == 0
+
+
+def test_convert_founds_no_cluster_there_either(address, monkeypatch):
+    with contextlib.closing(sqlite3.connect("app.db")) as plain:
+        plain.execute("CREATE TABLE t(a)")
+    assert "mkdir -p" in run("convert", "app.db", "--address", address, "--dir", "volume/shop/data").stderr
+    monkeypatch.setenv("DQLITEPY_CLUSTER", f"{address},{free_address()}")
+    assert "DQLITEPY_CLUSTER is set" in run("convert", "app.db", "--address", address, "--dir", "data").stderr
+    assert os.listdir() == ["app.db"]

@@ -160,7 +160,10 @@ fn outsider(host: &Member, survey: &Survey) -> Option<Finding> {
     {
         return Some(fault(
             format!("{address} is listed, but belongs to another cluster, {its}"),
-            &format!("correct the list. Or back up both clusters, and for each host with the wrong data, {JOIN_AGAIN}"),
+            &format!(
+                "correct the list. Or back up both clusters, and stop all hosts of the wrong one first, because a cluster \
+                 stops if it takes a member from a running one. Then for each of them, {JOIN_AGAIN}"
+            ),
         ));
     }
     // A member may have another name, or a forwarded port.

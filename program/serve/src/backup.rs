@@ -288,7 +288,7 @@ impl NodeBackup {
         {
             // A recovered node often keeps the list of its lost cluster.
             self.resumes_alone = self.first_start.is_none() && found["cluster_id"].is_string();
-            if self.lists_only_itself {
+            if self.lists_only_itself || self.resumes_alone {
                 job.lone_start.get_or_init(|| (Moment::now(), index));
             }
         }

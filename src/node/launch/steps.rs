@@ -194,8 +194,9 @@ fn open(config: &Config, known: Option<Entry>, pause: Pause<'_>) -> Result<Resul
     let fresh = NewFiles::look(&config.dir, created)?;
     // The host's other processes must not write to a node that is about to be refused.
     let lists_others = config.cluster.iter().any(|it| it.to_string() != me.address);
-    let may_be_split =
-        matches!(plan, Plan::Restart | Plan::Recover) && lists_others && files::load_cluster(&config.dir).len() <= 1;
+    let resumes_alone = matches!(plan, Plan::Restart | Plan::Recover) && files::load_cluster(&config.dir).len() <= 1;
+    let may_be_split = resumes_alone && lists_others;
+    config.hold.set_resumes_alone(resumes_alone);
     config.hold.set_unchecked(may_be_split);
     match Instance::open(config, me, known, plan, foreign, (listener, bound), join::follow) {
         Ok(instance) => {

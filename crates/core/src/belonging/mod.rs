@@ -10,11 +10,11 @@
 //! `src/node/survey.rs` asks the hosts, and `src/node/membership/verdict.rs` stops a node.
 
 mod facts;
-#[cfg(test)]
-mod model;
 mod questions;
 mod rules;
 mod suspicion;
+#[cfg(test)]
+mod tests;
 
 pub use facts::{Answer, Bootstrap, Cluster, Content, Founding, Host, Id, Led, Lone, Member, Own, Seen, Stage};
 pub use rules::{Conflict, Stop, Verdict, Wait, decide};

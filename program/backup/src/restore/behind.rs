@@ -3,6 +3,9 @@
 //! The node writes no heartbeat and no record of an owner meanwhile, because a sign of life would make every later restore ask
 //! which cluster is meant.
 
+use std::fs::{self, File};
+use std::path::Path;
+use std::sync::mpsc::RecvTimeoutError;
 use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
@@ -24,6 +27,10 @@ use crate::writing::setback;
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// A store that does not answer delays the start of a node with data by this much.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+/// A store that answers may need this long for the comparison, which lists every database.
+const COMPARE_WITHIN: Duration = Duration::from_secs(60);
+/// This file marks the directory that the store's notes `Ahead` are about. The right volume has the same cluster id.
+const WAS_BEHIND: &str = "backup-behind";
 
 /// Whose later writes the store has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,42 +47,71 @@ pub(crate) enum Behind {
 ///
 /// A replaced node fails after `patience`, because it needs a new directory. The others wait for ever, because a restore needs them.
 pub fn hold(job: &Arc<Job>, directory: &str, address: &str, patience: Duration, waiting: Waiting<'_>) -> Result<()> {
-    let store = job.target.store.name();
-    let mut found = in_time(job, find).unwrap_or_else(|failure| {
-        log::warn!("this node serves without knowing whether {store} has later writes: {failure}");
-        None
+    let (store, mark) = (job.target.store.name(), Path::new(directory).join(WAS_BEHIND));
+    let mut was_behind = mark.exists();
+    let comparing = format!("comparing this node with {store}");
+    let first = in_time(job, ANSWER_WITHIN, &|| true, |job| Owners::load(&*job.target.store)).and_then(|_| {
+        in_time(job, COMPARE_WITHIN, &|| waiting(&comparing), move |job| {
+            find(job, was_behind)
+        })
     });
+    let mut found = match first {
+        Ok(found) => found,
+        Err(failure) => {
+            log::warn!("this node serves without knowing whether {store} has later writes: {failure}");
+            return Ok(());
+        }
+    };
     let began = Moment::now();
     while let Some(behind) = found {
-        let message = explain(behind, &quoted(directory), address, &quoted(store));
+        let mut message = explain(behind, &quoted(directory), address, &quoted(store));
         if behind == Behind::Replaced && began.elapsed() >= patience {
             return Err(Failure::new(message));
         }
-        // The next look tries again, and a store that refuses the note does not end the hold.
-        let noted = (behind == Behind::SetBack).then(|| in_time(job, note_setback));
-        let refusal = noted
-            .and_then(Result::err)
-            .map(|_| ". Those commands end the wait only once this node can write to the store");
-        if !waiting(&(message + refusal.unwrap_or_default())) {
+        if behind == Behind::SetBack {
+            was_behind = true;
+            // The next look tries both again, and a disk or a store that refuses them does not end the hold.
+            let _ = File::create(&mark);
+            if in_time(job, COMPARE_WITHIN, &|| waiting(&message), note_setback).is_err() {
+                message += ". Those commands end the wait only once this node can write to the store";
+            }
+        }
+        if !waiting(&message) {
             return Err(Failure::interrupted());
         }
         thread::sleep(LOOK_EVERY);
-        found = in_time(job, find).unwrap_or(found);
+        found = in_time(job, COMPARE_WITHIN, &|| waiting(&message), move |job| {
+            find(job, was_behind)
+        })
+        .unwrap_or(found);
     }
+    // A mark that remains only makes the next start heed the notes.
+    let _ = fs::remove_file(&mark);
     Ok(())
 }
 
-/// Runs `work` on a thread, so that a store that hangs delays neither the start nor a stop.
-fn in_time<T: Send + 'static>(job: &Arc<Job>, work: fn(&Job) -> Result<T>) -> Result<T> {
-    let ((send, answer), job) = (mpsc::channel(), Arc::clone(job));
+/// Runs `work` on a thread, so that a store that hangs delays neither the start nor a stop. `proceeds` can cancel a long wait.
+fn in_time<T: Send + 'static>(
+    job: &Arc<Job>,
+    limit: Duration,
+    proceeds: &dyn Fn() -> bool,
+    work: impl FnOnce(&Job) -> Result<T> + Send + 'static,
+) -> Result<T> {
+    let ((send, answer), job, began) = (mpsc::channel(), Arc::clone(job), Moment::now());
     let asked = thread::Builder::new().spawn_detached(move || drop(send.send(work(&job))));
     asked.map_err(|error| Failure::new(format!("starting a thread: {error}")))?;
-    let silence = |_| Err(Failure::new(format!("no answer within {ANSWER_WITHIN:?}")));
-    answer.recv_timeout(ANSWER_WITHIN).unwrap_or_else(silence)
+    loop {
+        match answer.recv_timeout(ANSWER_WITHIN) {
+            Ok(result) => return result,
+            Err(RecvTimeoutError::Timeout) if began.elapsed() < limit && proceeds() => {}
+            Err(_) => return Err(Failure::new(format!("no answer within {limit:?}"))),
+        }
+    }
 }
 
-/// Compares the node with the store's newest histories.
-pub(crate) fn find(job: &Job) -> Result<Option<Behind>> {
+/// Compares the node with the store's newest histories. `was_behind` tells whether an earlier look has found this directory set
+/// back. Otherwise the store's notes are about another directory, and are deleted if this one lacks nothing.
+pub(crate) fn find(job: &Job, was_behind: bool) -> Result<Option<Behind>> {
     let (store, cluster) = (&*job.target.store, job.source.glance()?.cluster);
     let owners = Owners::load(store)?;
     if is_replaced(&owners, cluster) {
@@ -83,10 +119,27 @@ pub(crate) fn find(job: &Job) -> Result<Option<Behind>> {
     }
     // A recovered cluster that has had the store, or has run beside its owner, has served since.
     if !owners.all().contains(&cluster) && !owners.is_rival(cluster) {
+        let sources = job.source.recovered_from()?;
+        let continues_owner = sources.contains_key(&owners.current()) || owners.awaits(cluster);
+        if !continues_owner && sources.keys().any(|former| is_replaced(&owners, *former)) {
+            return Ok(Some(Behind::Replaced));
+        }
         let former = owners.ahead_of_recovery(store, &*job.source, cluster, digest::of_store)?;
         return Ok((former == Some(owners.current())).then_some(Behind::Recovered));
     }
-    Ok((!lost_histories(job, &owners, cluster)?.is_empty()).then_some(Behind::SetBack))
+    let lost = lost_histories(job, &owners, cluster)?;
+    let is_short = job
+        .lone_start
+        .get()
+        .is_some_and(|(_, length)| lost.iter().any(|it| it.exceeds(*length)));
+    if !was_behind && !is_short {
+        for history in &lost {
+            // If the store forbids deletions, only the check is misled.
+            let _ = store.delete(&Note::Ahead(history.id).path(&history.database));
+        }
+        return Ok(None);
+    }
+    Ok((!lost.is_empty()).then_some(Behind::SetBack))
 }
 
 /// A former owner that still writes beside its heir shares the store, and neither of them is behind.

@@ -236,7 +236,11 @@ impl Model {
     fn restart(&mut self) {
         self.stop();
         self.start_on_volume();
-        assert_eq!(behind::find(&self.node.job).unwrap(), None, "a healthy node is held");
+        assert_eq!(
+            behind::find(&self.node.job, false).unwrap(),
+            None,
+            "a healthy node is held"
+        );
     }
 
     fn plan(&self, named: &[String], time: Option<Time>) -> dqlitepy_base::failure::Result<Plan> {
@@ -334,14 +338,14 @@ impl Model {
                 self.stop();
                 let old = self.job_after_restart();
                 assert_eq!(
-                    behind::find(&old).unwrap(),
+                    behind::find(&old, false).unwrap(),
                     None,
                     "a node without a successor cannot return"
                 );
                 self.deploy();
                 self.write(path);
                 self.restart();
-                let found = behind::find(&old).unwrap();
+                let found = behind::find(&old, false).unwrap();
                 assert_eq!(found, Some(Behind::Replaced), "a replaced node may serve its old data");
             }
             14..16 => {

@@ -25,7 +25,11 @@ pub struct Latest {
 impl Latest {
     /// Whether a log that ends at `length` lacks writes of this history. Only the note tells that once the log has grown again.
     pub fn is_ahead_of(&self, length: u64) -> bool {
-        self.is_noted || self.index > length
+        self.is_noted || self.exceeds(length)
+    }
+
+    pub fn exceeds(&self, length: u64) -> bool {
+        self.index > length
     }
 }
 

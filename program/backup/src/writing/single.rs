@@ -14,7 +14,9 @@ use super::job::Job;
 use super::snapshot::Snapshot;
 use super::writer::{Begun, Origin, Writer};
 use super::{retention, setback};
-use crate::archive::{catalog, digest};
+use crate::archive::catalog::{self, Catalog};
+use crate::archive::digest;
+use crate::archive::scope::Scope;
 use crate::cluster::databases::cannot_list;
 use crate::cluster::source::Survey;
 use crate::format::names::Step;
@@ -62,6 +64,33 @@ pub fn take_over(job: &Job) -> Result<()> {
         warn(&format!("Warning: {warning}."));
     }
     Ok(())
+}
+
+/// Fails if a take-over would put a plain copy into an encrypted store. An operator runs it by hand, without the service's settings.
+pub fn check_encryption(job: &Job) -> Result<()> {
+    let store = &*job.target.store;
+    if !job.target.recipients.texts.is_empty() {
+        return Ok(());
+    }
+    let owners = Owners::load(store)?;
+    let catalogs = Catalog::load_each(
+        store,
+        &catalog::databases(store)?,
+        &owners.lineage(owners.current()),
+        Scope::Newest,
+    )?;
+    match catalogs
+        .iter()
+        .filter_map(Catalog::newest)
+        .any(|it| it.state().step.is_some_and(|step| step.is_encrypted))
+    {
+        true => Err(Failure::new(format!(
+            "--take-over also stores a full copy, and the newest backups in {} are encrypted. What to do: add --recipient with \
+             the key of your backups. For backups without encryption, use a new store",
+            store.name()
+        ))),
+        false => Ok(()),
+    }
 }
 
 /// Surveys the cluster, and claims the store. That takes 15 s if another cluster has followed into the store before.

@@ -292,9 +292,12 @@ fn create_folders(options: &Run) -> Result<Rule> {
             path.display()
         ))
     };
-    options.node.check_parent(root)?;
     if !directory.starts_with(root) {
         options.node.check_parent(&directory)?;
+    }
+    // An existing node founds nothing, and fills the folder again.
+    if !directory.join("info.yaml").exists() {
+        options.node.check_parent(root)?;
     }
     fs::create_dir_all(root).map_err(|error| failed(root, "--databases", error))?;
     let option = if options.dir.is_some() { "--dir" } else { "--databases" };

@@ -76,6 +76,7 @@ pub(super) fn backup(options: &Backup) -> Result<i32> {
 
 fn back_up_once(options: &Backup, job: &Job, connection: &Connection) -> Result<i32> {
     if options.take_over {
+        single::check_encryption(job)?;
         single::take_over(job)?;
     }
     let (mut summary, mut paths) = (Summary::default(), None);

@@ -107,6 +107,15 @@ fn start_node(options: &MarkerOptions, marker: &Marker, wait_ms: u32) -> Result<
     let Some(dir) = marker.file("dir") else {
         return Ok(None);
     };
+    if marker.get("cluster").is_none() && !Path::new(&dir).join("info.yaml").exists() {
+        dqlitepy_common::directory::check_parent(Path::new(&dir)).map_err(Failure::new)?;
+        if std::env::var_os("DQLITEPY_CLUSTER").is_some_and(|it| !it.is_empty()) {
+            return Err(Failure::new(
+                "this node would found a cluster of its own although DQLITEPY_CLUSTER is set, which convert does not read. What \
+                 to do: add --cluster with its value. For a separate database, unset the variable",
+            ));
+        }
+    }
     let lock = directory::open(Path::new(&dir)).map_err(file_failed(Path::new(&dir)))?;
     if matches!(lock.try_lock(), Err(TryLockError::WouldBlock))
         || dqlitepy::inspect_directory(&dir).is_ok_and(|report| report["running"] == true)
