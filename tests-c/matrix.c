@@ -620,6 +620,8 @@ static void tidy_up(const struct callee *callee, const uint64_t *arguments, int 
 	}
 	if (strcmp(callee->name, "set_log_callback") == 0)
 		CHECK_OK(dqlitepy_set_log_callback(NULL, NULL));
+	if (strcmp(callee->name, "node_refuse_writes") == 0 && rc == 0)
+		CHECK_OK(dqlitepy_node_refuse_writes(arguments[0], ""));
 	if (strcmp(callee->name, "queue_poll") == 0 && rc == 0 && arguments[1] && arguments[3])
 		for (uint64_t i = 0; i < *(uint64_t *)arguments[3]; i++)
 			dqlitepy_free(((dqlitepy_completion *)arguments[1])[i].message);
