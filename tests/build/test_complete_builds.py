@@ -25,6 +25,7 @@ def test_packaging_refuses_to_leave_out_a_fix():
     refuses_to_leave_out_a_fix("packaging/cargo", "libdqlitepy.so", "", "--help")
 
 
+@pytest.mark.long
 def test_the_rust_crate_refuses_to_leave_out_a_fix(tmp_path):
     refuses_to_leave_out_a_fix(
         "scripts/cargo", "check", "--locked", "--offline", "--package", "dqlitepy", "--target-dir", tmp_path

@@ -9,26 +9,27 @@ import sys
 import pytest
 from support import ROOT
 from support.parts import PARTS
+from support.selection import function_of
 
 pytestmark = pytest.mark.needs("git")
 
 PLUGIN = """
 import json, pathlib
-from support.selection import home_of, times_of
+from support.selection import homes, times_of
 collected = []
 def pytest_itemcollected(item):
     collected.append(item)
 def pytest_collection_finish(session):
-    in_ci = set(session.items)
+    in_ci, home = set(session.items), homes(collected)
     cases = [
-        dict(name=it.nodeid, in_ci=it in in_ci, home=home_of(it), marks=[mark.name for mark in it.iter_markers()])
+        dict(name=it.nodeid, in_ci=it in in_ci, home=home[it], marks=[mark.name for mark in it.iter_markers()])
         | times_of(it)._asdict()
         for it in collected
     ]
     pathlib.Path(__file__).with_name("cases").write_text(json.dumps(cases))
 """
-# With these recorded processor seconds of Python cases, .ci/run takes about an hour on two cores.
-CI_SECONDS = 3800
+# With these recorded processor seconds of Python cases, .ci/run takes about an hour on two slow cores.
+CI_SECONDS = 2200
 
 
 @pytest.fixture(scope="module")
@@ -40,8 +41,10 @@ def cases(tmp_path_factory):
     return json.loads((folder / "cases").read_text())
 
 
-def test_only_a_mark_takes_a_case_out_of_ci(cases):
-    assert [it["name"] for it in cases if it["in_ci"] == ("long" in it["marks"])] == []
+def test_only_a_mark_takes_a_function_out_of_ci(cases):
+    short = [it for it in cases if "long" not in it["marks"]]
+    assert {function_of(it["name"]) for it in cases if it["in_ci"]} == {function_of(it["name"]) for it in short}
+    assert [it["name"] for it in short if not it["in_ci"] and ("every_case" in it["marks"] or "test_stored_" in it["name"])] == []
 
 
 def test_each_case_has_a_place_and_each_place_has_time_for_its_cases(cases):

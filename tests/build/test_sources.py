@@ -173,6 +173,7 @@ def test_the_pinned_file_is_found_in_a_suite_of_any_name(checkout, publish):
     assert checkout.engine() == pinned_files("dqlite")
 
 
+@pytest.mark.long
 def test_another_sqlite_is_taken_if_it_leads_to_the_same_parser(checkout, publish):
     files = pinned_files("sqlite3")
     publish("sid", "sqlite3", "3.99.0", files | {"src/parse.y": files["src/parse.y"].replace(b"SQLITE_ENABLE_UPDATE_DEL", b"X")})
@@ -369,6 +370,7 @@ def test_a_changed_patch_of_sqlite_needs_a_new_fetch_and_a_new_checksum(checkout
     assert "sqlite-patches/largest-leaf.patch does not fit" in checkout.run("fetch-sqlite", code=1)
 
 
+@pytest.mark.long
 def test_cargo_fetches_a_missing_source_once_unless_it_is_offline(checkout):
     """A small package with the build step of the real ones. packaging/checks/newcomer builds those."""
     checkout.serve("dqlite", pinned_files("dqlite"))

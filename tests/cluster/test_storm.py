@@ -17,6 +17,7 @@ PACE = 0.02
 STRICT_SEED = int(os.environ.get("CLUSTER_SEED", chosen_seed(9)))
 
 
+@pytest.mark.every_case
 @pytest.mark.alone
 @pytest.mark.parametrize(
     "nodes,shared,seconds,faults",

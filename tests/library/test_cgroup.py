@@ -96,6 +96,7 @@ def change_rows(db):
         db.execute("UPDATE t SET a = randomblob(1000000) WHERE rowid = ?", (row,))
 
 
+@pytest.mark.long
 def test_a_cgroup_kills_nothing(tmp_path, address, cgroup, slow_snapshots):
     code = """
         try:
@@ -124,6 +125,7 @@ def test_a_cgroup_kills_nothing(tmp_path, address, cgroup, slow_snapshots):
     assert "does not fit into the cgroup's memory limit of 128 MiB" in cgroup.run(code, address, tmp_path)
 
 
+@pytest.mark.long
 def test_a_follower_waits_for_its_slow_snapshot(tmp_path, cgroup, slow_snapshots):
     addresses = [free_address() for _ in range(3)]
 
@@ -144,6 +146,7 @@ def test_a_follower_waits_for_its_slow_snapshot(tmp_path, cgroup, slow_snapshots
         assert follower.poll() is None
 
 
+@pytest.mark.long
 def test_a_leader_breaks_off_the_snapshot_of_a_member_that_stalls(tmp_path, cgroup):
     addresses = [free_address() for _ in range(2)]
     # The member stops when the first bytes of the snapshot arrive.
@@ -174,6 +177,7 @@ def test_a_leader_breaks_off_the_snapshot_of_a_member_that_stalls(tmp_path, cgro
         assert "its snapshot was broken off" in leader.stdout.read()
 
 
+@pytest.mark.long
 def test_a_leader_keeps_little_log_for_a_follower_that_stalls(tmp_path, cgroup):
     addresses = [free_address() for _ in range(3)]
     outside = "import sys, libdqlitepy\nfrom support import start_node" + textwrap.dedent(MEMBER)

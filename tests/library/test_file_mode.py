@@ -367,6 +367,7 @@ def test_statements_that_miss_the_caches_give_the_results_of_plain_sqlite(tmp_pa
         assert node.query("PRAGMA integrity_check") == [{"integrity_check": "ok"}]
 
 
+@pytest.mark.long
 def test_the_extension_commits_and_rolls_back_more_than_it_keeps_in_memory(tmp_path):
     code = """
         import sqlite3, sys

@@ -71,6 +71,7 @@ def test_a_snapshot_holds_one_moment_while_checkpoints_go_on(tmp_path):
             assert plain.execute("SELECT count(DISTINCT round) FROM t WHERE id % 12 = 0").fetchall() == [(1,)]
 
 
+@pytest.mark.long
 def test_loading_joining_and_starting_take_the_data_once(tmp_path):
     data = 200
     with Cluster(tmp_path, 2) as two:

@@ -48,7 +48,8 @@ def commit(client):
         assert "no transaction is active" in failure.text
 
 
-@pytest.mark.parametrize("in_transaction", [pytest.param(False, marks=pytest.mark.long), True])
+@pytest.mark.long
+@pytest.mark.parametrize("in_transaction", [False, True])
 def test_an_answer_without_memory(tmp_path, address, in_transaction):
     process = support.python(NODE, address, tmp_path / "node")
     assert process.stdout.readline() == "ready\n", process.stderr.read()

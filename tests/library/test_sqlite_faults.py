@@ -84,6 +84,7 @@ def check_in_a_session(session, case):
     assert outcome(session, "PRAGMA integrity_check") == [("ok",)]
 
 
+@pytest.mark.every_case
 @pytest.mark.parametrize("name", CURED)
 def test_cured_fault(cluster, name):
     case = CURED[name]

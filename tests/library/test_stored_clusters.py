@@ -38,6 +38,7 @@ def cluster(request, tmp_path):
             yield cluster
 
 
+@pytest.mark.every_case
 @pytest.mark.parametrize("first", [(1, 2, 3), (1, 2), (1, 3)], ids=["together", "3 is late", "2 is late"])
 def test_each_member_gets_all_data_and_takes_more(cluster, first):
     for reply in [cluster[number].begin() for number in first]:

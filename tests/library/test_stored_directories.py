@@ -14,6 +14,8 @@ from support import start_node
 
 from .stored_directories import check_rows
 
+pytestmark = pytest.mark.every_case
+
 DATA = Path(__file__).with_name("data")
 MODES = ("memory", "file")
 # Several releases share a version, so their commits name them. Those of 0.2 have storage format 1, and no file mode.

@@ -316,6 +316,7 @@ def threads(pid: int) -> int:
 DATABASES = int(os.environ.get("DQLITEPY_TEST_DATABASES", 150))  # more in `make bench-databases`
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("count", "descriptors"), [(DATABASES, min(DATABASES * 2 // 3, 1024))])
 def test_many_databases_need_few_descriptors_and_threads(node: Cluster, folder: Folder, count: int, descriptors: int) -> None:
     limited = ["prlimit", f"--nofile={descriptors}"]

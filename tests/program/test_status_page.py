@@ -212,6 +212,7 @@ def test_the_status_warns_of_memory_and_certificates(tmp_path):
         assert "--memory-limit-mb" in wait_for_warning(cluster[1], "has refused writes")["remedy"]
 
 
+@pytest.mark.long
 @pytest.mark.needs("chromium")
 def test_a_browser_shows_the_cluster_while_its_leaders_are_killed(tmp_path):
     with servers(tmp_path, 3, *HTTP, "--backup", str(tmp_path / "store")) as cluster, closing(Browser(tmp_path)) as browser:

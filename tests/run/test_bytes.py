@@ -109,6 +109,7 @@ def test_a_writer_does_not_wait_for_its_lagging_node_under_the_lock(site):
     assert counts[FETCH] == 0, counts
 
 
+@pytest.mark.long
 def test_a_commit_to_two_databases_sends_no_whole_page(site):
     site.far("db.executescript(\"ATTACH 'second.db' AS second; CREATE TABLE second.t(a)\")")
     with site.cluster.net.counting(site.hosts[1].number) as counts:

@@ -372,6 +372,7 @@ def test_run_changes_no_access_time(host, options):
     assert [path.stat().st_atime for path in paths] == [1] * 4
 
 
+@pytest.mark.long
 def test_what_a_process_holds_outlasts_its_name(mounted, tmp_path):
     script = f"""
         import itertools

@@ -296,6 +296,7 @@ def test_a_session_connects_and_reads_in_three_round_trips(scene):
             far.sql("SELECT ?")
 
 
+@pytest.mark.long
 def test_only_statements_that_show_no_rows_ask_to_run_behind_others(scene):
     # The long definitions need overflow pages and an interior page.
     wide = "".join(f"CREATE TABLE w{n}(a /* {'x' * 1500 * n} */ UNIQUE);" for n in range(1, 6))

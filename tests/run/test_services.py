@@ -135,6 +135,7 @@ def survives_its_hosts(kind, cluster, way="--mount"):
 both_ways = pytest.mark.parametrize("way", [pytest.param("--mount", marks=pytest.mark.needs("fuse")), "--no-mount"])
 
 
+@pytest.mark.long
 @pytest.mark.needs("openssl")
 @both_ways
 def test_trac_survives_its_hosts(machines, way):

@@ -19,6 +19,7 @@ def unpack(release, top):
     return tree(top / "folder", with_times=False)
 
 
+@pytest.mark.every_case
 @pytest.mark.parametrize("kept", ["node and folder", "node", "store"])
 @pytest.mark.parametrize("release", [FORMAT_1, "f8473849", "e734c0ee", "385fb9b0", "2dada292", "b1f5b600", "0224a9e4"])
 def test_a_folder_has_all_its_files_and_takes_more(host, tmp_path, release, kept):

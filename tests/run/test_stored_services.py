@@ -15,6 +15,7 @@ def replace(path, old, new):
     path.write_text(text.replace(old, str(new)))
 
 
+@pytest.mark.every_case
 @pytest.mark.parametrize("release", ["f8473849", "e734c0ee", "385fb9b0", "2dada292", "b1f5b600", "0224a9e4"])
 def test_a_service_continues_and_its_invitation_admits_a_host(hosts, tmp_path, release):
     first, second = hosts(2).nodes

@@ -31,7 +31,7 @@
     mounts.py        the mounts that tests leave
     plugin.py        fixtures and time limits; selection.py chooses and orders the tests
     records.py       the times of each case, from which a run resumes
-    durations.py     the committed times, which choose the cases of `make test`, and order all
+    durations.py     the committed times, which choose the cases of `make test`, and CI's parameters
     parts.py         the parts of the release check, which run all other cases
 
 Tests run side by side. Each one takes its addresses from `free_address` or a `Cluster`, and keeps its files in `tmp_path`.

@@ -1,4 +1,4 @@
-"""Reads the recorded times of all Python and C cases, and decides which are too costly for `make test`.
+"""Reads the recorded times of all Python and C cases, and decides which are too costly for `make test` and for CI.
 
 python durations.py                prints the costly cases
 python durations.py RECORD...      takes the times of these records (records.py) into durations.txt
@@ -20,6 +20,7 @@ class Times(NamedTuple):
 QUICK = Times(wall=6.0, processor=0.15)
 # `make test` takes the cheapest parameters of a function, and others only up to these processor seconds.
 FURTHER_PARAMETERS = 0.03
+FURTHER_PARAMETERS_IN_CI = 0.25
 # A file without such a case still gives its cheapest one, unless that exceeds these times.
 CHEAPEST = Times(wall=30.0, processor=2.0)
 
@@ -46,12 +47,12 @@ def costly(names: Iterable[str], times: dict[str, Times]) -> set[str]:
     return found
 
 
-def costly_variants(names: Iterable[str], times: dict[str, Times]) -> set[str]:
-    """Returns the cases that `make test` leaves to CI, because it runs their function with cheaper parameters."""
+def costly_variants(names: Iterable[str], times: dict[str, Times], limit: float = FURTHER_PARAMETERS) -> set[str]:
+    """Returns the cases that cost more than `limit` processor seconds, and whose function has cheaper parameters."""
     functions: dict[str, list[str]] = {}
     for name in sorted(filter(times.__contains__, names), key=lambda name: (times[name].processor, name)):
         functions.setdefault(name.partition("[")[0], []).append(name)
-    return {name for _, *others in functions.values() for name in others if times[name].processor > FURTHER_PARAMETERS}
+    return {name for _, *others in functions.values() for name in others if times[name].processor > limit}
 
 
 def still_exists(name: str) -> bool:

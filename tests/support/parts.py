@@ -1,4 +1,4 @@
-"""Divides the Python cases that are marked `long` between the parts of the release check. scripts/test has each part's steps."""
+"""Divides the Python cases that CI leaves out between the parts of the release check. scripts/test has each part's steps."""
 
 import re
 from typing import NamedTuple
@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 class Part(NamedTuple):
     subject: str
-    # A regular expression for the beginning of the files whose long cases it runs, unless an earlier part does.
+    # A regular expression for the beginning of the files whose cases it runs, unless CI or an earlier part does.
     cases: str = "$"
     workers: int = 6
 
@@ -51,5 +51,5 @@ PARTS = {
 
 
 def part_of(path: str) -> str:
-    """Returns the part that runs the long cases of a file."""
+    """Returns the part that runs those cases of a file that CI leaves out."""
     return next(name for name, part in PARTS.items() if re.match(part.cases, path))

@@ -62,19 +62,27 @@ def choose(config: pytest.Config, items: list[pytest.Item], choice: str, is_mean
     items[:] = [item for item in items if item not in left_out]
 
 
-def home_of(item: pytest.Item) -> str:
-    """Returns "ci" or the name of a part. Only a mark takes a case out of CI."""
-    if item.get_closest_marker("earlier_release"):
-        return "upgrade"
-    return part_of(item.stash[NAME]) if item.get_closest_marker("long") else "ci"
+def homes(items: list[pytest.Item]) -> dict[pytest.Item, str]:
+    """Returns "ci" or the name of a part for each case. Only a mark takes all cases of a function out of CI."""
+    short = {item for item in items if not item.get_closest_marker("long")}
+    further = durations.costly_variants((item.stash[NAME] for item in short), RECORDED, durations.FURTHER_PARAMETERS_IN_CI)
+
+    def home(item: pytest.Item) -> str:
+        if item.get_closest_marker("earlier_release"):
+            return "upgrade"
+        is_wanted = item.stash[NAME] not in further or any(map(item.get_closest_marker, ("every_case", "smoke")))
+        return "ci" if item in short and is_wanted else part_of(item.stash[NAME])
+
+    return {item: home(item) for item in items}
 
 
 def choose_part(config: pytest.Config, items: list[pytest.Item], part: str) -> None:
+    found = homes(items)
     if part == "seeds":
         random = {path for path in {item.path for item in items} if "chosen_seed(" in path.read_text()}
-        choose(config, items, "only", lambda item: home_of(item) == "ci" and item.path in random)
+        choose(config, items, "only", lambda item: found[item] == "ci" and item.path in random)
     else:
-        choose(config, items, "only", lambda item: home_of(item) == part)
+        choose(config, items, "only", lambda item: found[item] == part)
 
 
 def choose_quick(config: pytest.Config, items: list[pytest.Item]) -> None:

@@ -48,6 +48,7 @@ def test_the_lock_file_names_no_registry():
     assert [name for name, it in packages.items() if name and ("resolved" in it or "integrity" not in it)] == []
 
 
+@pytest.mark.every_case
 @pytest.mark.parametrize("name", ["client", "orms"])
 def test_the_tests_in_typescript(app, tmp_path, name):
     assert re.search(
