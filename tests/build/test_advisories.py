@@ -26,6 +26,7 @@ Only this test has it.
 """
 
 
+@pytest.mark.every_case
 @pytest.mark.parametrize(
     ("advisory", "code"),
     [

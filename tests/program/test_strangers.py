@@ -568,6 +568,7 @@ def test_only_a_young_service_yields_to_members_that_cannot_elect_without_it(siz
 
 
 @pytest.mark.usefixtures("isolated")
+@pytest.mark.every_case
 @pytest.mark.parametrize(("size", "past"), [(3, "young"), (2, "young"), (3, "old"), (3, "no record"), (2, "rebuilt")])
 def test_a_restart_does_not_make_a_second_cluster_permanent(size, past):
     """The first host has lost its disk and has no list. Its script runs a migration, and then the server."""
