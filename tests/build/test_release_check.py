@@ -29,7 +29,7 @@ def pytest_collection_finish(session):
     pathlib.Path(__file__).with_name("cases").write_text(json.dumps(cases))
 """
 # With these recorded processor seconds of Python cases, .ci/run takes about an hour on two slow cores.
-CI_SECONDS = 2200
+CI_SECONDS = 1850
 
 
 @pytest.fixture(scope="module")

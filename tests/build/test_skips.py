@@ -54,6 +54,7 @@ def test_a_check_of_the_packages_reports_each_part_that_lacks_its_tool(tmp_path,
         assert judge(tmp_path / "log", strict=True).returncode == 1, part
 
 
+@pytest.mark.long
 def test_a_resumed_run_repeats_only_the_cases_that_did_not_pass(tmp_path):
     (tmp_path / "test_it.py").write_text("def test_one(): pass\ndef test_two(): open('repaired').close()")
     command = [sys.executable, "-m", "pytest", "-q", "-p", "support.plugin", "--record=times", "test_it.py"]

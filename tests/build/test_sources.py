@@ -203,6 +203,7 @@ def test_the_archive_of_snapshots_is_the_last_address(name):
     assert makers and all("VERSION" in address for address in makers) and "SHA1" in last
 
 
+@pytest.mark.long
 def test_the_users_cache_outlives_a_checkout_and_is_verified(checkout):
     def fetch_anew(**options):
         for folder in ("dqlite", ".fetch"):

@@ -143,6 +143,7 @@ def test_the_image_does_not_start_without_a_secret(site):
     assert pod.wait_for_exit() == 1 and "has no certificate" in pod.log()
 
 
+@pytest.mark.long
 def test_first_start_full_restart_and_a_lost_volume(site, stateful_set):
     pods = stateful_set.pods[:3]
     identity = site.status(pods)["cluster_id"]

@@ -132,6 +132,7 @@ def test_growth_while_a_statement_runs(capped, schema, sql):
     assert capped.execute("SELECT a FROM t0").fetchall() == [(1,)]
 
 
+@pytest.mark.long
 def test_long_statements_keep_working(capped):
     capped.execute("BEGIN")
     capped.execute("UPDATE t0 SET a = 2")

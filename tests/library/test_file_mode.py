@@ -109,6 +109,7 @@ def allows_large_transactions(cluster):
     return leader
 
 
+@pytest.mark.long
 def test_a_transaction_larger_than_the_memory_limit(tmp_path):
     with stored(tmp_path, ["file"] * 3) as cluster, closing(cluster.connect(timeout=300)) as connection:
         allows_large_transactions(cluster)
@@ -152,6 +153,7 @@ def test_a_large_transaction_is_whole_or_absent_after_its_leader_is_killed(tmp_p
 
 
 @pytest.mark.parametrize("modes", [["memory"] * 3, ["file"] * 3, ["file", "memory", "file"]], ids="-".join)
+@pytest.mark.long
 def test_a_member_that_is_behind_fetches_only_the_pages_that_differ(tmp_path, modes):
     with stored(tmp_path, modes, snapshot_params=[8, 8, 0]) as cluster, closing(cluster.connect()) as connection:
         fill(connection, 30)

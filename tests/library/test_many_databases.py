@@ -40,6 +40,7 @@ def run(node, database, *statements):
 
 
 @pytest.mark.parametrize("snapshots", [None, (250, 250)], ids=["log", "snapshot"])
+@pytest.mark.long
 def test_more_databases_than_descriptors(tmp_path, address, snapshots):
     code = f"""
         resource.setrlimit(resource.RLIMIT_NOFILE, (128, 128))

@@ -56,6 +56,7 @@ def run(tmp_path):
     return run
 
 
+@pytest.mark.long
 def test_large_statements_use_the_data_directory(run, address):
     program = """
 with libdqlitepy.Node(address, folder + "/node") as node:

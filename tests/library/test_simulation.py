@@ -75,6 +75,7 @@ def test_the_first_seeds_pass_and_reach_every_transition():
 
 
 @pytest.mark.parametrize("seed", [7, 9], ids=["raft", "pages"])
+@pytest.mark.long
 def test_a_seed_repeats_its_run(seed):
     first, again, other = (simulate("--seed", number, "--trace") for number in (seed, seed, seed + 1))
     assert first.count("\n") > 100

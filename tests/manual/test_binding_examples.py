@@ -193,6 +193,7 @@ def test_a_failed_transaction_says_why_and_leaves_nothing(example, command_of, s
 
 
 @pytest.mark.needs(*TOOLS["Notes.java"])
+@pytest.mark.long
 def test_a_copy_handles_all_values_and_stores_no_half(command_of, start, address, tmp_path):
     assert answer(start(*command_of("Notes.java", DRIVERS / "Values.java"), uri(tmp_path, address))) == "ok"
 

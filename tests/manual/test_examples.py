@@ -85,6 +85,7 @@ def test_alchemy_py(tmp_path, address):
         assert result.stdout.splitlines() == [f"{ids[1]} Bob None", f"{ids[0]} Ada 1.65"]
 
 
+@pytest.mark.long
 def test_cluster_of_the_demo(tmp_path):
     host = f"127.62.{os.getpid() >> 8 & 255}.{os.getpid() & 255}"
     result = run(sys.executable, ROOT / "examples/demo/cluster.py", tmp_path, host, "1", env=dict(os.environ))

@@ -131,6 +131,7 @@ def group(changes: dict[str, Any], alert: str | None, minutes: int = MINUTES) ->
 
 
 @needs_promtool
+@pytest.mark.long
 def test_each_fault_fires_its_alert_and_no_other(tmp_path: Path) -> None:
     groups = [group(*case) for case in CASES]
     # The file of a backup process that has ended keeps its age, and only its time stamp grows old.

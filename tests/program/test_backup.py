@@ -63,6 +63,7 @@ def test_all_databases_come_back_whatever_their_names(node: Cluster, store: Stor
     assert sql(node, "PRAGMA user_version", "tiny") == "7"
 
 
+@pytest.mark.long
 def test_a_restore_needs_no_descriptor_for_each_database(node: Cluster, folder: Folder) -> None:
     for number in range(50):
         sql(node, TABLE, f"{number}.db")
@@ -232,6 +233,7 @@ def test_a_full_disk_gives_an_error_and_changes_nothing(node: Cluster, tmp_path:
         assert (sql(node, "SELECT count(*) FROM t"), os.listdir(small)) == ("0", ["store"])
 
 
+@pytest.mark.long
 def test_s3_takes_large_files_and_long_listings(node: Cluster, bucket: Bucket) -> None:
     sql(node, f"{TABLE}; {blobs(180)}")
     ok("backup", node.list, bucket.name)

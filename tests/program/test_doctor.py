@@ -162,6 +162,7 @@ def damage(path: Path, kind: str, rng: random.Random) -> None:
 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("file", FILES)
+@pytest.mark.long
 def test_one_damaged_file(whole: Node, tmp_path: Path, file: str, kind: str) -> None:
     node, (pattern, index) = whole.copy(tmp_path), FILES[file]
     damage(node.files(pattern)[index], kind, random.Random(chosen_seed(file + kind)))

@@ -155,6 +155,7 @@ def test_a_failed_transfer_names_its_cause(three):
     assert "refused" in done.stderr
 
 
+@pytest.mark.long
 def test_competing_transfers_cause_few_elections(three):
     def term():
         return max(json.loads(run("doctor", "--json", node.dir).stdout)["term"] for node in three.nodes)

@@ -137,6 +137,7 @@ def test_status_records_the_rates_while_nobody_asks(tmp_path):
 
 
 @pytest.mark.needs("chromium")
+@pytest.mark.long
 def test_a_browser_shows_a_cluster_of_open_from_outside(tmp_path):
     with Hosts(tmp_path, 3) as cluster, closing(Browser(tmp_path)) as browser:
         cluster.launch()

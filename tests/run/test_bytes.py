@@ -88,6 +88,7 @@ def test_an_indexed_row_from_the_leaders_host_takes_4_kb(site):
 
 
 @pytest.mark.parametrize("writers", [1, 2], ids=["alone", "in_turns"])
+@pytest.mark.long
 def test_an_orms_insert_from_a_follower_takes_8_kb(site, writers):
     # A writer gets whole pages while its node lags. These readers wait for the nodes, and fill no writer's cache.
     readers = [site.program(host) for host in site.hosts[1:] if writers > 1]

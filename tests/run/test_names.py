@@ -104,6 +104,7 @@ def test_the_list_needs_no_connection_to_the_node(host):
 
 
 @pytest.mark.parametrize("count", [int(os.environ.get("DQLITEPY_TEST_DATABASES", 300))])  # more in `make bench-databases`
+@pytest.mark.long
 def test_one_database_for_each_tenant(host, count):
     host.spawn_command("prlimit", "--nofile=1024", *host.run_words([], IDLE))
     with Python(host.ready()) as python:

@@ -281,6 +281,7 @@ def test_a_late_answer_is_read_while_another_host_is_silent(scene):
         wait_until(is_read_before_the_probe_ends, 2)
 
 
+@pytest.mark.long
 def test_a_session_connects_and_reads_in_three_round_trips(scene):
     # The observer's host runs no node, so all that it sends is the session's.
     host = type(scene.leader)(scene.cluster, scene.cluster.observer_host)

@@ -18,9 +18,8 @@ class Times(NamedTuple):
 
 
 QUICK = Times(wall=6.0, processor=0.15)
-# `make test` takes the cheapest parameters of a function, and others only up to these processor seconds.
+# `make test` and CI take the cheapest parameters of a function, and others only up to these processor seconds.
 FURTHER_PARAMETERS = 0.03
-FURTHER_PARAMETERS_IN_CI = 0.25
 # A file without such a case still gives its cheapest one, unless that exceeds these times.
 CHEAPEST = Times(wall=30.0, processor=2.0)
 
@@ -47,12 +46,12 @@ def costly(names: Iterable[str], times: dict[str, Times]) -> set[str]:
     return found
 
 
-def costly_variants(names: Iterable[str], times: dict[str, Times], limit: float = FURTHER_PARAMETERS) -> set[str]:
-    """Returns the cases that cost more than `limit` processor seconds, and whose function has cheaper parameters."""
+def costly_variants(names: Iterable[str], times: dict[str, Times]) -> set[str]:
+    """Returns the cases that cost more than FURTHER_PARAMETERS, and whose function has cheaper parameters."""
     functions: dict[str, list[str]] = {}
     for name in sorted(filter(times.__contains__, names), key=lambda name: (times[name].processor, name)):
         functions.setdefault(name.partition("[")[0], []).append(name)
-    return {name for _, *others in functions.values() for name in others if times[name].processor > limit}
+    return {name for _, *others in functions.values() for name in others if times[name].processor > FURTHER_PARAMETERS}
 
 
 def still_exists(name: str) -> bool:

@@ -65,7 +65,7 @@ def choose(config: pytest.Config, items: list[pytest.Item], choice: str, is_mean
 def homes(items: list[pytest.Item]) -> dict[pytest.Item, str]:
     """Returns "ci" or the name of a part for each case. Only a mark takes all cases of a function out of CI."""
     short = {item for item in items if not item.get_closest_marker("long")}
-    further = durations.costly_variants((item.stash[NAME] for item in short), RECORDED, durations.FURTHER_PARAMETERS_IN_CI)
+    further = durations.costly_variants((item.stash[NAME] for item in short), RECORDED)
 
     def home(item: pytest.Item) -> str:
         if item.get_closest_marker("earlier_release"):

@@ -210,6 +210,7 @@ class Example:
 
 
 @needs_uvicorn
+@pytest.mark.long
 def test_the_web_service_survives_the_loss_of_the_leader(tmp_path):
     with closing(Example(tmp_path, 1)) as example:
         leader, alive = example.settle(), list(example.hosts.values())
