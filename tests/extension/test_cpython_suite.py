@@ -53,7 +53,6 @@ SUITE = "test.test_sqlite3"
 
 @pytest.mark.needs("Python's test suite")
 @pytest.mark.parametrize("module", ["standard", "ours"])
-@pytest.mark.long
 def test_cpythons_suite_passes(tmp_path, module):
     command = [sys.executable, __file__, support.free_address(), module]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=900)

@@ -195,7 +195,6 @@ def test_a_leader_keeps_little_log_for_a_follower_that_stalls(tmp_path, cgroup):
         assert leader.poll() is None
 
 
-@pytest.mark.long
 def test_large_queries_and_an_open_reader_kill_nothing(tmp_path, address, cgroup):
     code = """
         node = start_node(sys.argv[1], sys.argv[2])

@@ -109,7 +109,6 @@ def allows_large_transactions(cluster):
     return leader
 
 
-@pytest.mark.long
 def test_a_transaction_larger_than_the_memory_limit(tmp_path):
     with stored(tmp_path, ["file"] * 3) as cluster, closing(cluster.connect(timeout=300)) as connection:
         allows_large_transactions(cluster)

@@ -102,7 +102,6 @@ def create_with_little_memory(client, pid, room, name):
         resource.prlimit(pid, resource.RLIMIT_AS, before)
 
 
-@pytest.mark.long
 def test_a_schema_that_was_taken_back(tmp_path, address):
     """The connection must not believe that it knows the next one, which another one makes; and keeps its settings."""
     process = support.python(NODE, address, tmp_path / "node")

@@ -18,7 +18,6 @@ def memory():
     return memory_bytes("VmRSS") / 2**20
 
 
-@pytest.mark.long
 def test_a_snapshot_of_much_is_not_written_for_little(tmp_path):
     folder = tmp_path / "node"
     node = support.start_node(support.free_address(), folder)

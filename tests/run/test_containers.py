@@ -27,7 +27,6 @@ def container_of(machine):
 
 
 @pytest.mark.needs("fuse", "bwrap")
-@pytest.mark.long
 def test_a_container_ends_with_the_lease_and_with_the_mount(machines, tmp_path):
     execute("cc", "-static", Path(__file__).with_name("static_writer.c"), "-lsqlite3", "-lm", "-o", tmp_path / "app")
     for machine in machines.nodes:

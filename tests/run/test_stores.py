@@ -46,7 +46,6 @@ def crash(host):
 
 
 @pytest.mark.needs("git", "fuse")
-@pytest.mark.long
 def test_stores_survive_killed_hosts(hosts, tmp_path):
     need(INSTALLED / "complete")
     cluster, chance = hosts(3), random.Random(int(SEED))

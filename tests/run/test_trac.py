@@ -5,7 +5,6 @@ import shutil
 import sys
 from urllib.parse import urlencode
 
-import pytest
 from support.network import Namespaces
 
 from .hosts import PROGRAMS, execute, need
@@ -37,7 +36,6 @@ def tickets(host):
     return re.findall(r"^\d+,(.*)\r$", table, re.MULTILINE)
 
 
-@pytest.mark.long
 def test_trac_is_restored_from_its_own_backup(hosts, namespaces, tmp_path):
     need(TRAC / "complete")
     cluster, backup = hosts(3, network=Namespaces), tmp_path / "backup"
