@@ -25,7 +25,8 @@
  *   Short statements run on the calling thread, with its signals blocked meanwhile. If less than 4 MiB of its stack are left,
  *   they use a stack of the library, on which no callback and no extension runs.
  *   A comment names the version that has added its subject, unless 0.10.0 already had it.
- *   The library writes nothing to stdout or stderr, and changes no signal handler or mask of the host.
+ *   The library writes nothing to stdout, and to stderr only after dqlitepy_print_warnings. It changes no signal handler or mask
+ *   of the host.
  */
 #ifndef DQLITEPY_H
 #define DQLITEPY_H
@@ -285,6 +286,24 @@ extern "C" {
  * Foreign key mode: all statements run without foreign keys.
  */
 #define DQLITEPY_FOREIGN_KEYS_OFF 2
+
+/**
+ * Foreign key mode for migrations: a transaction runs without foreign keys, and its commit fails if it leaves new orphans.
+ * Statements outside a transaction run as with DQLITEPY_FOREIGN_KEYS_KEEP_ROWS. Since 0.11.0.
+ */
+#define DQLITEPY_FOREIGN_KEYS_AT_COMMIT 3
+
+/**
+ * Foreign key mode: as DQLITEPY_FOREIGN_KEYS_AT_COMMIT. The commit also fails if more foreign keys would refer to a missing table,
+ * or to columns that are missing or not unique. Since 0.11.0.
+ */
+#define DQLITEPY_FOREIGN_KEYS_AT_COMMIT_STRICT 4
+
+/**
+ * Foreign key mode: as DQLITEPY_FOREIGN_KEYS_DEFAULT, but PRAGMA foreign_keys inside a transaction affects only DROP TABLE. It
+ * suits sessions that share one setting. Since 0.11.0.
+ */
+#define DQLITEPY_FOREIGN_KEYS_FIXED 5
 
 /**
  * Restriction: SQL reaches nothing beyond the session's database.
@@ -638,7 +657,7 @@ typedef struct {
    */
   int has_succeeded;
   /**
-   * 1 if the statement is an INSERT that has changed rows.
+   * 1 if the statement has inserted a row that has a rowid.
    */
   int has_id;
   /**
@@ -751,7 +770,7 @@ typedef struct {
    * The number of SQL bytes that a prepare request consumed, as in `tail_out` of dqlitepy_session_prepare. For
    * dqlitepy_queue_session_await_change, the database's new version, as in `version_out` of dqlitepy_session_await_change.
    * After a failure of dqlitepy_queue_session_run_whole, the position of the failed statement, from 1, or else 0.
-   * With an answer in `message`, its size in bytes.
+   * With an answer in `message`, its size in bytes. Since 0.11.0, it is 1 if `last_insert_id` names an inserted row, even the row 0.
    */
   uint64_t tail;
 } dqlitepy_completion;
@@ -814,7 +833,7 @@ int dqlitepy_open(const char *uri,
  * @param sql_size the length of `sql` in bytes; negative: `sql` ends with a NUL
  * @param last_insert_id_out receives the rowid of the last INSERT or REPLACE; 0 if there was no such statement or on failure;
  *   may be NULL.
- *   After an upsert that updates, and for a table WITHOUT ROWID, that is an earlier statement's row: use RETURNING there
+ *   It is also 0 after an upsert that only updates, and for a table WITHOUT ROWID
  * @param rows_affected_out receives the number of rows changed by the last INSERT, REPLACE, UPDATE or DELETE; 0 if there was no
  *   such statement or on failure; may be NULL
  * @note Blocks until a majority has the change, for the session's timeout at most (dqlitepy_session_set_timeout).
@@ -1797,8 +1816,8 @@ int dqlitepy_statement_set_begin(dqlitepy_handle statement,
  * Executes the statement with its bound values. Result rows are discarded.
  *
  * @param statement the statement
- * @param last_insert_id_out receives last_insert_rowid() after an INSERT or REPLACE, else 0; may be NULL. After an upsert that updates,
- *   and for a table WITHOUT ROWID, that is an earlier statement's row: use RETURNING there
+ * @param last_insert_id_out receives the rowid of the last row that the statement has inserted; may be NULL. It is 0 if there is
+ *   none, as after an upsert that only updates, and for a table WITHOUT ROWID. A leader of go-dqlite reports an earlier row there
  * @param rows_affected_out receives the number of changed rows, 0 on failure; may be NULL
  * @note Blocks as dqlitepy_session_exec.
  * @return as dqlitepy_session_exec. Also DQLITEPY_MISUSE if the statement's session is closed, or if another thread is using the
@@ -1807,6 +1826,18 @@ int dqlitepy_statement_set_begin(dqlitepy_handle statement,
 int dqlitepy_statement_exec(dqlitepy_handle statement,
                             int64_t *last_insert_id_out,
                             int64_t *rows_affected_out);
+
+/**
+ * Tells whether the statement's last dqlitepy_statement_exec has reported a rowid. Only the value 0 needs this question, because a
+ * row can have that rowid. Since 0.11.0.
+ *
+ * @param statement the statement
+ * @param has_id_out receives 1 if that call has inserted a row that has a rowid, and otherwise 0
+ * @note Does not block.
+ * @return as dqlitepy_statement_bind_null
+ */
+int dqlitepy_statement_has_id(dqlitepy_handle statement,
+                              int *has_id_out);
 
 /**
  * Executes the statement with its bound values and returns its rows, which behave as those of dqlitepy_session_query.
@@ -2243,11 +2274,10 @@ int dqlitepy_statement_run(dqlitepy_handle statement, dqlitepy_handle *rows_out)
  * step has failed because of dqlitepy_session_set_max_result.
  *
  * @param rows the rows
- * @param last_insert_id_out receives last_insert_rowid() if the statement is an INSERT that has changed rows, and otherwise 0;
- *   may be NULL
+ * @param last_insert_id_out as for dqlitepy_statement_exec; may be NULL
  * @param rows_affected_out receives the number of rows that this INSERT, UPDATE or DELETE has changed; 0 for other statements;
  *   may be NULL
- * @param has_id_out receives 1 if the statement is an INSERT that has changed rows, and otherwise 0; may be NULL
+ * @param has_id_out receives 1 if the statement has inserted a row that has a rowid, and otherwise 0; may be NULL
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, the error that has ended the rows, or DQLITEPY_MISUSE (rows are still
  *   arriving, another function has returned them, or a statement with RETURNING ran on a leader of go-dqlite)
@@ -2943,7 +2973,7 @@ int dqlitepy_node_open_db(dqlitepy_handle handle,
  * @param sql NUL-terminated UTF-8. If it has a placeholder such as `?`, nothing runs and the result is DQLITEPY_INVALID
  * @param last_insert_id_out receives the rowid of the last INSERT or REPLACE; 0 if there was no such statement or the call
  *   failed; may be NULL.
- *   After an upsert that updates, and for a table WITHOUT ROWID, that is an earlier statement's row: use RETURNING there
+ *   It is also 0 after an upsert that only updates, and for a table WITHOUT ROWID
  * @param rows_affected_out receives the number of rows that the last INSERT, REPLACE, UPDATE or DELETE changed; 0 if there was
  *   no such statement or the call failed; may be NULL
  * @note Blocks until a majority has the change, for the node's timeout at most (dqlitepy_node_set_timeout).
@@ -4078,8 +4108,8 @@ int dqlitepy_session_exec_script(dqlitepy_handle session,
 /* ======== Administration - log and metrics ======== */
 
 /**
- * Sets the process-wide callback that receives the library's log messages. Without a callback nothing is logged. The library
- * never writes to stdout or stderr.
+ * Sets the process-wide callback that receives the library's log messages. Without a callback nothing is logged, unless
+ * the program has called dqlitepy_print_warnings.
  *
  * One library thread calls the callback, with one message at a time. The callback may use any function of this library. A slow
  * callback does not delay the library. Instead, the library drops messages and logs how many it dropped.
@@ -4112,6 +4142,20 @@ int dqlitepy_set_log_callback(dqlitepy_log_callback callback,
  * @return DQLITEPY_OK (also if no callback was set) or DQLITEPY_TIMEOUT (the callback is still running)
  */
 int dqlitepy_remove_log_callback(unsigned int wait_ms);
+
+/**
+ * Makes the library write its warnings and errors to stderr, one line each. A driver should call this function, because its users
+ * would otherwise miss faults such as an expiring certificate. Since 0.11.0.
+ *
+ * A process prints nothing once it has called dqlitepy_set_log_callback or dqlitepy_remove_log_callback, whether before or after
+ * this call. A forked child prints again. A line is dropped if stderr has no room for half a second.
+ *
+ * @param is_reserved 0: write nothing while descriptor 2 has the flag FD_CLOEXEC, because the program has then probably closed
+ *   stderr, and opened a file of its own. Other values are for a runtime that sets this flag on stderr, as Node.js does
+ * @note Does not block, and starts no thread before the first line.
+ * @return DQLITEPY_OK
+ */
+int dqlitepy_print_warnings(int is_reserved);
 
 /**
  * Returns the metrics of the whole process. They include totals for all nodes, clients and sessions since the library was

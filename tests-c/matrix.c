@@ -284,6 +284,7 @@ static const struct callee {
 	CALLEE(statement_set_begin, "imi"),
 	CALLEE(statement_finalize, "im"),
 	CALLEE(statement_exec, "imoo"),
+	CALLEE(statement_has_id, "imo"),
 	CALLEE(statement_query, "imH"),
 	CALLEE(statement_add_batch, "im"),
 	CALLEE(statement_exec_batch, "imo"),

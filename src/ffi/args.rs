@@ -127,7 +127,7 @@ impl Numbers<'_> {
     }
 
     pub(super) fn set(self, changes: Changes) {
-        set(self.last_insert_id, changes.last_insert_id);
+        set(self.last_insert_id, changes.rowid.unwrap_or(0));
         set(self.rows_affected, changes.rows_affected);
     }
 }

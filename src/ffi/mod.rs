@@ -123,7 +123,7 @@ pub struct dqlitepy_completion {
     /// The number of SQL bytes that a prepare request consumed, as in `tail_out` of dqlitepy_session_prepare. For
     /// dqlitepy_queue_session_await_change, the database's new version, as in `version_out` of dqlitepy_session_await_change.
     /// After a failure of dqlitepy_queue_session_run_whole, the position of the failed statement, from 1, or else 0.
-    /// With an answer in `message`, its size in bytes.
+    /// With an answer in `message`, its size in bytes. Since 0.11.0, it is 1 if `last_insert_id` names an inserted row, even the row 0.
     pub tail: u64,
 }
 

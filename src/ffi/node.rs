@@ -318,7 +318,7 @@ pub extern "C" fn dqlitepy_node_set_replay(handle: dqlitepy_handle, max_bytes: u
 /// @param sql NUL-terminated UTF-8. If it has a placeholder such as `?`, nothing runs and the result is DQLITEPY_INVALID
 /// @param last_insert_id_out receives the rowid of the last INSERT or REPLACE; 0 if there was no such statement or the call
 ///   failed; may be NULL.
-///   After an upsert that updates, and for a table WITHOUT ROWID, that is an earlier statement's row: use RETURNING there
+///   It is also 0 after an upsert that only updates, and for a table WITHOUT ROWID
 /// @param rows_affected_out receives the number of rows that the last INSERT, REPLACE, UPDATE or DELETE changed; 0 if there was
 ///   no such statement or the call failed; may be NULL
 /// @note Blocks until a majority has the change, for the node's timeout at most (dqlitepy_node_set_timeout).

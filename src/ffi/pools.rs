@@ -31,7 +31,7 @@ pub const DQLITEPY_SQL_COUNTERS: c_int = 2;
 pub struct dqlitepy_changes {
     /// 1 if the statement has succeeded. Otherwise all members are 0.
     pub has_succeeded: c_int,
-    /// 1 if the statement is an INSERT that has changed rows.
+    /// 1 if the statement has inserted a row that has a rowid.
     pub has_id: c_int,
     /// The value of last_insert_rowid() after the statement, if `has_id` is 1.
     pub last_insert_id: i64,
@@ -236,11 +236,10 @@ pub unsafe extern "C" fn dqlitepy_statement_run(statement: dqlitepy_handle, rows
 /// step has failed because of dqlitepy_session_set_max_result.
 ///
 /// @param rows the rows
-/// @param last_insert_id_out receives last_insert_rowid() if the statement is an INSERT that has changed rows, and otherwise 0;
-///   may be NULL
+/// @param last_insert_id_out as for dqlitepy_statement_exec; may be NULL
 /// @param rows_affected_out receives the number of rows that this INSERT, UPDATE or DELETE has changed; 0 for other statements;
 ///   may be NULL
-/// @param has_id_out receives 1 if the statement is an INSERT that has changed rows, and otherwise 0; may be NULL
+/// @param has_id_out receives 1 if the statement has inserted a row that has a rowid, and otherwise 0; may be NULL
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, the error that has ended the rows, or DQLITEPY_MISUSE (rows are still
 ///   arriving, another function has returned them, or a statement with RETURNING ran on a leader of go-dqlite)
@@ -262,9 +261,9 @@ pub unsafe extern "C" fn dqlitepy_rows_changes(
                 args::optional_out(has_id_out),
             )
         };
-        let (changes, has_inserted) = rows::rows(rows, ResultRows::changes)?;
+        let changes = rows::rows(rows, ResultRows::changes)?;
         numbers.set(changes);
-        args::set(has_id, has_inserted.into());
+        args::set(has_id, changes.rowid.is_some().into());
         Ok(())
     })
 }
@@ -334,12 +333,12 @@ pub unsafe extern "C" fn dqlitepy_session_exec_writes(
         let session = object::<SharedSession>(session)?;
         let writes = memory::collect(handles.iter().map(|it| object::<PreparedStatement>(*it)), "statements")?;
         let mut places = places.iter_mut();
-        session.exec_writes(&writes, |changes, has_id| {
+        session.exec_writes(&writes, |changes| {
             if let Some(place) = places.next() {
                 place.write(dqlitepy_changes {
                     has_succeeded: 1,
-                    has_id: has_id.into(),
-                    last_insert_id: changes.last_insert_id,
+                    has_id: changes.rowid.is_some().into(),
+                    last_insert_id: changes.rowid.unwrap_or(0),
                     rows_affected: changes.rows_affected,
                 });
             }

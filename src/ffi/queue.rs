@@ -677,7 +677,7 @@ fn fill(c: &mut dqlitepy_completion, outcome: Outcome) -> Result<()> {
     match outcome {
         Outcome::Done => {}
         Outcome::Changed(changes) => {
-            c.last_insert_id = changes.last_insert_id;
+            (c.last_insert_id, c.tail) = (changes.rowid.unwrap_or(0), changes.rowid.is_some().into());
             c.rows_affected = changes.rows_affected;
         }
         Outcome::Session(session) => c.handle = handle::insert(*session)?,

@@ -117,7 +117,7 @@ pub extern "C" fn dqlitepy_session_close(session: dqlitepy_handle) -> c_int {
 /// @param sql_size the length of `sql` in bytes; negative: `sql` ends with a NUL
 /// @param last_insert_id_out receives the rowid of the last INSERT or REPLACE; 0 if there was no such statement or on failure;
 ///   may be NULL.
-///   After an upsert that updates, and for a table WITHOUT ROWID, that is an earlier statement's row: use RETURNING there
+///   It is also 0 after an upsert that only updates, and for a table WITHOUT ROWID
 /// @param rows_affected_out receives the number of rows changed by the last INSERT, REPLACE, UPDATE or DELETE; 0 if there was no
 ///   such statement or on failure; may be NULL
 /// @note Blocks until a majority has the change, for the session's timeout at most (dqlitepy_session_set_timeout).

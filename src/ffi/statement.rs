@@ -318,8 +318,8 @@ pub extern "C" fn dqlitepy_statement_set_begin(statement: dqlitepy_handle, mode:
 /// Executes the statement with its bound values. Result rows are discarded.
 ///
 /// @param statement the statement
-/// @param last_insert_id_out receives last_insert_rowid() after an INSERT or REPLACE, else 0; may be NULL. After an upsert that updates,
-///   and for a table WITHOUT ROWID, that is an earlier statement's row: use RETURNING there
+/// @param last_insert_id_out receives the rowid of the last row that the statement has inserted; may be NULL. It is 0 if there is
+///   none, as after an upsert that only updates, and for a table WITHOUT ROWID. A leader of go-dqlite reports an earlier row there
 /// @param rows_affected_out receives the number of changed rows, 0 on failure; may be NULL
 /// @note Blocks as dqlitepy_session_exec.
 /// @return as dqlitepy_session_exec. Also DQLITEPY_MISUSE if the statement's session is closed, or if another thread is using the
@@ -341,6 +341,26 @@ pub unsafe extern "C" fn dqlitepy_statement_exec(
             |out| self::statement(statement, PreparedStatement::exec).map(|changes| out.set(changes)),
         ),
     )
+}
+
+/// Tells whether the statement's last dqlitepy_statement_exec has reported a rowid. Only the value 0 needs this question, because a
+/// row can have that rowid. Since 0.11.0.
+///
+/// @param statement the statement
+/// @param has_id_out receives 1 if that call has inserted a row that has a rowid, and otherwise 0
+/// @note Does not block.
+/// @return as dqlitepy_statement_bind_null
+///
+/// # Safety
+/// `has_id_out` is NULL or writable.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_statement_has_id(statement: dqlitepy_handle, has_id_out: *mut c_int) -> c_int {
+    guard_always_on(statement, || {
+        // SAFETY: the caller's promise.
+        let out = unsafe { args::out(has_id_out, "has_id_out") }?;
+        *out = self::statement(statement, PreparedStatement::has_id)?.into();
+        Ok(())
+    })
 }
 
 /// Executes the statement with its bound values and returns its rows, which behave as those of dqlitepy_session_query.

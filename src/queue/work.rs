@@ -116,7 +116,7 @@ impl Work {
         let opening = || Arc::clone(&cancellation.opening);
         let changed = |rows_affected| {
             Outcome::Changed(Changes {
-                last_insert_id: 0,
+                rowid: None,
                 rows_affected,
             })
         };

@@ -89,6 +89,9 @@ def test_a_statement_returns_its_own_result(db, proxy, what):
     proxy.lose(what, "UPDATE")
     assert db.execute("UPDATE counter SET n = n + 1 RETURNING n, 'text'").fetchall() == [(1, "text")]
     assert (value(db), value(db, "SELECT group_concat(a) FROM t"), metric(counted)) == (1, "0,40,7", before + 2)
+    proxy.lose(what, "CONFLICT")
+    cursor = db.execute("INSERT INTO t (rowid, a) VALUES (40, 5) ON CONFLICT DO UPDATE SET a = 5")
+    assert (cursor.lastrowid, cursor.rowcount, value(db, "SELECT last_insert_rowid()")) == (None, 1, 42)
 
 
 @lost

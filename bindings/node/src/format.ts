@@ -16,7 +16,7 @@ export interface ResultSet<R = Row> {
   rows: R[];
   /** Is -1 after RETURNING on a leader of go-dqlite. */
   rowsAffected: number;
-  /** Is undefined unless the statement is an INSERT that has changed a row. */
+  /** Is undefined unless the statement has inserted a row that has a rowid. */
   lastInsertRowid: bigint | undefined;
 }
 

@@ -37,6 +37,7 @@ const statement = () =>
     () => ["INSERT INTO t VALUES (?, ?, ?, ?, ?, ?, ?)", [key(), value(), value(), value(), value(), value(), key()]],
     () => ["INSERT INTO t (id, a) VALUES (:id, @a) RETURNING *", { id: pick<Value>(key(), "x"), a: value() }],
     () => ["INSERT OR IGNORE INTO t (id, d) VALUES (?, ?)", [key(), value()]],
+    () => ["INSERT INTO t (id, a) VALUES (?, ?) ON CONFLICT (id) DO UPDATE SET a = excluded.a", [key(), value()]],
     () => ["INSERT INTO s VALUES (?, ?)", [pick(key(), null), value()]],
     () => ["UPDATE t SET a = $v, d = $v, b = $v WHERE id > $id", { id: key(), v: value() }],
     () => [`DELETE FROM ${pick("t", "s")} WHERE rowid % 4 = ?`, [below(4)]],
@@ -51,8 +52,10 @@ function expected(sql: string, args: InArgs) {
   const given = Array.isArray(args) ? args.map(exact) : Object.fromEntries(Object.entries(args).map(([k, v]) => [k, exact(v)]));
   const prepared = theirs.prepare(sql);
   if (prepared.reader) return { rows: prepared.all(given) };
+  const size = () => theirs.prepare("SELECT (SELECT count(*) FROM t) + (SELECT count(*) FROM s)").pluck().get();
+  const before = size();
   const { changes, lastInsertRowid } = prepared.run(given);
-  return { rowsAffected: changes, lastInsertRowid: changes && sql.startsWith("INSERT") ? lastInsertRowid : undefined };
+  return { rowsAffected: changes, lastInsertRowid: size() > before ? lastInsertRowid : undefined };
 }
 
 const codes = new Set<string>();

@@ -26,7 +26,8 @@ IS_RECENT = sys.version_info >= (3, 11)  # older ones lack sqlite_errorname, and
 
 SCHEMA = """
 CREATE TABLE parent (id INTEGER PRIMARY KEY, a UNIQUE, b TEXT CHECK (b IS NOT 'bad'));
-CREATE TABLE child (id INTEGER PRIMARY KEY, parent REFERENCES parent DEFERRABLE INITIALLY DEFERRED)
+CREATE TABLE child (id INTEGER PRIMARY KEY, parent REFERENCES parent DEFERRABLE INITIALLY DEFERRED);
+CREATE TABLE pair (a PRIMARY KEY, b) WITHOUT ROWID
 """
 STATE = "SELECT 'p', id, a, b FROM parent UNION ALL SELECT 'c', id, parent, NULL FROM child ORDER BY 1, 2"
 LONG = "WITH RECURSIVE n(i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM n LIMIT ?) SELECT i, printf('é%.60c', 'x') AS Name FROM n"
@@ -37,6 +38,9 @@ CHANGES = [
     "REPLACE INTO parent (a, b) VALUES (:a, :b)",
     "INSERT OR ROLLBACK INTO parent (a, b) VALUES (:a, :b)",
     "INSERT OR FAIL INTO parent (a) VALUES (:a), (:b)",
+    "INSERT INTO parent (a, b) VALUES (:a, :b) ON CONFLICT (a) DO UPDATE SET b = excluded.b",
+    "INSERT INTO parent (id) VALUES (length(:a) - 1), (length(:b)) ON CONFLICT (id) DO UPDATE SET b = 'u'",
+    "REPLACE INTO pair VALUES (:a, :b)",
     "/* a comment */ UPDATE parent SET b = :b WHERE a >= :a -- another",
     "DELETE FROM parent WHERE a = :a OR b = :b",
     "INSERT INTO child (parent) VALUES (coalesce(:a, :b))",
@@ -96,12 +100,20 @@ class Reference:
         if sql.startswith(("CREATE", "DROP", "ALTER", "SAVEPOINT")) and "scratch" not in sql:
             self._begin()
         began = not connection.in_transaction
+        size = self._size() if "DO UPDATE" in sql else None
         try:
-            return connection.execute(sql, parameters)
+            cursor = connection.execute(sql, parameters)
+            self.lacks_rowid = "INTO pair" in sql or (size is not None and size == self._size())
+            return cursor
         except (sqlite3.ProgrammingError, sqlite3.InterfaceError, OverflowError):
             if began:  # wrong parameters begin no transaction
                 connection.rollback()
             raise
+
+    def _size(self):
+        cursor = self.connection.cursor()
+        cursor.row_factory = None
+        return cursor.execute("SELECT count(*) FROM parent").fetchall()
 
     def _begin(self):
         if self.connection.isolation_level is not None and not self.connection.in_transaction:
@@ -201,7 +213,8 @@ def run_statement(side, sql, parameters):
     rows = side.call(cursor.fetchall()) if cursor.description else None
     has_id = sql.upper().startswith(("INSERT", "REPLACE")) and cursor.rowcount > 0 and "RETURNING" not in sql
     count = cursor.rowcount if IS_RECENT or "RETURNING" not in sql else None
-    return [column[0] for column in cursor.description or ()], plain(rows), count, has_id and cursor.lastrowid
+    rowid = cursor.lastrowid if has_id and not getattr(side, "lacks_rowid", False) else None
+    return [column[0] for column in cursor.description or ()], plain(rows), count, rowid
 
 
 def roll_back(side):

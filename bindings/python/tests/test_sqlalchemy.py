@@ -59,6 +59,9 @@ def test_the_orm(engine):
         assert session.scalars(select(Person.name)).all() == ["Bob"]
         merged = upsert(Person).values(id=2, name="Eve").on_conflict_do_update(index_elements=["id"], set_={"name": "Eve"})
         assert session.execute(merged.returning(Person.name)).scalar_one() == "Eve"
+        assert session.connection().execute(insert(Person).values(name="Dan")).inserted_primary_key == (3,)
+        merged = upsert(Person).values(name="Eve").on_conflict_do_update(index_elements=["name"], set_={"notes": None})
+        assert session.connection().execute(merged).inserted_primary_key == (None,)
 
 
 def test_a_savepoint_alone_does_not_commit(engine):

@@ -45,6 +45,9 @@ pub(crate) const READ_LOCAL_ONLY: c_int = 256;
 pub(crate) const FOREIGN_KEYS_DEFAULT: c_int = 0;
 pub(crate) const FOREIGN_KEYS_KEEP_ROWS: c_int = 1;
 pub(crate) const FOREIGN_KEYS_OFF: c_int = 2;
+pub(crate) const FOREIGN_KEYS_AT_COMMIT: c_int = 3;
+pub(crate) const FOREIGN_KEYS_AT_COMMIT_STRICT: c_int = 4;
+pub(crate) const FOREIGN_KEYS_FIXED: c_int = 5;
 pub(crate) const RESTRICT_OWN_DATABASE: c_int = 1;
 pub(crate) const RESTRICT_READ_ONLY: c_int = 2;
 pub(crate) const REPLAY_LIMIT: c_int = 1048576;
@@ -207,6 +210,7 @@ unsafe extern "C" {
     pub(crate) fn dqlitepy_statement_reset(statement: u64) -> c_int;
     pub(crate) fn dqlitepy_statement_finalize(statement: u64) -> c_int;
     pub(crate) fn dqlitepy_statement_exec(statement: u64, last_insert_id_out: *mut i64, rows_affected_out: *mut i64) -> c_int;
+    pub(crate) fn dqlitepy_statement_has_id(statement: u64, has_id_out: *mut c_int) -> c_int;
     pub(crate) fn dqlitepy_statement_query(statement: u64, rows_out: *mut u64) -> c_int;
     pub(crate) fn dqlitepy_statement_add_batch(statement: u64) -> c_int;
     pub(crate) fn dqlitepy_statement_exec_batch(statement: u64, rows_affected_out: *mut i64) -> c_int;
@@ -312,6 +316,7 @@ unsafe extern "C" {
     pub(crate) fn dqlitepy_session_exec_script(session: u64, sql: *const c_char, sql_size: i64, progress: ProgressCallback, data: *mut c_void) -> c_int;
     pub(crate) fn dqlitepy_set_log_callback(callback: LogCallback, data: *mut c_void) -> c_int;
     pub(crate) fn dqlitepy_remove_log_callback(wait_ms: c_uint) -> c_int;
+    pub(crate) fn dqlitepy_print_warnings(is_reserved: c_int) -> c_int;
     pub(crate) fn dqlitepy_metrics(format: c_int, text_out: *mut *mut c_char) -> c_int;
     pub(crate) fn dqlitepy_node_metrics(handle: u64, format: c_int, text_out: *mut *mut c_char) -> c_int;
     pub(crate) fn dqlitepy_client_metrics(handle: u64, format: c_int, text_out: *mut *mut c_char) -> c_int;

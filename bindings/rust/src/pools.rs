@@ -31,7 +31,7 @@ pub struct ConnectionState {
 pub struct Changes {
     /// The number of rows that an INSERT, UPDATE or DELETE has changed; 0 for other statements.
     pub rows: u64,
-    /// The value of `last_insert_rowid()`, if the statement is an INSERT that has changed rows.
+    /// The rowid of the last row that the statement has inserted. An upsert that only updates has none.
     pub last_insert_rowid: Option<i64>,
 }
 

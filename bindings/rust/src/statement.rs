@@ -46,15 +46,17 @@ impl<'a> Statement<'a> {
         self.raw_execute()
     }
 
-    /// Runs an INSERT and returns the rowid of the new row, or `None` if it has changed no row.
+    /// Runs an INSERT and returns the rowid of the new row, or `None` if it has inserted none.
     ///
-    /// After an upsert that updates, and for a table WITHOUT ROWID, that is an earlier statement's row. Use RETURNING there.
+    /// An upsert that only updates, and an INSERT into a table WITHOUT ROWID, return `None` too.
     pub fn insert(&mut self, parameters: &[Value]) -> Result<Option<i64>> {
         self.bind_all(parameters)?;
-        let (mut rowid, mut changes) = (0, 0);
-        // SAFETY: both places live through the call.
-        check(unsafe { ffi::dqlitepy_statement_exec(self.handle, &raw mut rowid, &raw mut changes) })?;
-        Ok((changes > 0).then_some(rowid))
+        let (mut rowid, mut has_id) = (0, 0);
+        // SAFETY: the place lives through the call.
+        check(unsafe { ffi::dqlitepy_statement_exec(self.handle, &raw mut rowid, std::ptr::null_mut()) })?;
+        // SAFETY: the place lives through the call.
+        check(unsafe { ffi::dqlitepy_statement_has_id(self.handle, &raw mut has_id) })?;
+        Ok((has_id != 0).then_some(rowid))
     }
 
     /// Runs the statement for its rows. Another statement on the connection first receives the unread rows into memory,

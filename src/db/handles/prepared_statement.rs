@@ -14,7 +14,7 @@ use crate::db::handles::session::{Mode, SharedSession};
 use crate::db::session::columns::Column;
 use crate::db::session::{Changes, bulk};
 use crate::db::sql::value::{Owned, check_total};
-use crate::db::sql::{Kind as Sql, OwnedStatement, Statement, parameters, statements};
+use crate::db::sql::{OwnedStatement, Statement, parameters, statements};
 use crate::error::{Error, Kind, Result};
 use crate::memory;
 use crate::wire::{Params, Value};
@@ -37,6 +37,8 @@ struct Bound {
     begin: Option<&'static str>,
     /// What `describe` has found last.
     columns: Option<Vec<Column>>,
+    /// Whether the last `exec` has reported a rowid.
+    has_id: bool,
 }
 
 impl SharedSession {
@@ -89,11 +91,11 @@ impl SharedSession {
         PreparedStatement::new(self, &statement, count as u64)
     }
 
-    /// Runs writes of the open transaction until one fails. `ran` gets the changes of each, and whether it has inserted rows.
+    /// Runs writes of the open transaction until one fails. `ran` gets the changes of each.
     pub(crate) fn exec_writes(
         self: &Arc<Self>,
         writes: &[Arc<PreparedStatement>],
-        mut ran: impl FnMut(Changes, bool),
+        mut ran: impl FnMut(Changes),
     ) -> Result<()> {
         if !writes
             .iter()
@@ -115,9 +117,7 @@ impl SharedSession {
             if !core.in_transaction() {
                 return Err(Error::misuse("these writes need a transaction: begin one first"));
             }
-            core.exec_chain(&chain, deadline, |write, changes| {
-                ran(changes, write.kind == Sql::Insert && changes.rows_affected > 0);
-            })
+            core.exec_chain(&chain, deadline, |_, changes| ran(changes))
         })
     }
 }
@@ -140,6 +140,7 @@ impl PreparedStatement {
                 batch: Vec::new(),
                 begin: None,
                 columns: None,
+                has_id: false,
             }),
         })
     }
@@ -244,8 +245,14 @@ impl PreparedStatement {
     }
 
     pub(crate) fn exec(&self) -> Result<Changes> {
-        let bound = self.lock()?;
-        bound_statement::exec(&self.session, &self.sql, &bound.values, bound.begin)
+        let mut bound = self.lock()?;
+        let done = bound_statement::exec(&self.session, &self.sql, &bound.values, bound.begin);
+        bound.has_id = done.as_ref().is_ok_and(|changes| changes.rowid.is_some());
+        done
+    }
+
+    pub(crate) fn has_id(&self) -> Result<bool> {
+        Ok(self.lock()?.has_id)
     }
 
     pub(crate) fn query(&self) -> Result<ResultRows> {

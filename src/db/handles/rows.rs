@@ -187,16 +187,14 @@ impl ResultRows {
         self
     }
 
-    /// Returns the changes of a statement that has succeeded, and whether it is an INSERT that has changed rows.
-    pub(crate) fn changes(&self) -> Result<(Changes, bool)> {
+    /// Returns the changes of a statement that has succeeded.
+    pub(crate) fn changes(&self) -> Result<Changes> {
         let stream = self.lock()?;
         if !stream.has_succeeded {
             let unread = || Error::misuse("the statement has not ended: read its rows to their end first");
             return Err(stream.failed.clone().unwrap_or_else(unread));
         }
-        let changes = self.changes.ok_or_else(|| Error::misuse(UNCOUNTED))?;
-        let inserts = stream.sql.as_ref().is_some_and(|sql| sql.get().kind == Sql::Insert);
-        Ok((changes, inserts && changes.rows_affected > 0))
+        self.changes.ok_or_else(|| Error::misuse(UNCOUNTED))
     }
 
     pub(crate) fn session(&self) -> &Arc<SharedSession> {

@@ -149,7 +149,7 @@ impl Connection {
                 self.note_fingerprint(fingerprint);
                 *done = count as usize;
                 Ok(Changes {
-                    last_insert_id: 0,
+                    rowid: None,
                     rows_affected: i64::try_from(rows_affected).unwrap_or(i64::MAX),
                 })
             }

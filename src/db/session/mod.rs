@@ -71,7 +71,8 @@ use unseen::Unseen;
 /// The last inserted rowid and the number of rows that a statement has changed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Changes {
-    pub(crate) last_insert_id: i64,
+    /// None unless the statement itself has inserted a row that has a rowid.
+    pub(crate) rowid: Option<i64>,
     pub(crate) rows_affected: i64,
 }
 
@@ -498,7 +499,7 @@ impl Session {
             self.metrics()
                 .call(metrics::Call::Write, began.elapsed(), answer.as_ref().err());
             if let Ok(changes) = answer {
-                let rowid = Some(changes.last_insert_id).filter(|rowid| *rowid != 0);
+                let rowid = changes.rowid.or(self.state.known_rowid());
                 self.state.note_counters(statement, rowid);
             }
         }

@@ -180,6 +180,9 @@ impl World {
         let Some(side) = self.sides.get_mut(&connection) else {
             unreachable!()
         };
+        if text == NUMBERS && is_ours(connection) {
+            return (Some(result(0)), Duration::ZERO);
+        }
         if text == NUMBERS || text.starts_with("SELECT") {
             let zeros = if text == NUMBERS { &[0, 0][..] } else { &[0] };
             return (Some(rows(zeros.len(), zeros, COMPLETE)), Duration::ZERO);

@@ -70,7 +70,8 @@ class BlockingCursor(BaseCursor):
                         last_id, count = statement.changes
                         source._run_statement(statement, source._calls.change, last_id, count)
                         if kind.counts:
-                            self._note_changes(statement, last_id.value, count.value)
+                            has_id = last_id.value or (kind.inserts and source._calls.has_id(statement.handle))
+                            self._note_changes(statement, last_id.value if has_id else None, count.value)
                     else:
                         self._query(statement)
                 except BaseException as error:

@@ -55,9 +55,9 @@ class BaseCursor:
 
     @property
     def lastrowid(self) -> int | None:
-        """SQLite's last_insert_rowid() after an INSERT that has changed rows; None otherwise, and with RETURNING.
+        """The rowid of the last row that the statement has inserted.
 
-        After an upsert that updates, and for a table WITHOUT ROWID, that is an earlier statement's row. Use RETURNING there.
+        It is None if there is none, as after an upsert that only updates or for a table WITHOUT ROWID, and with RETURNING.
         """
         if self._lastrowid is None and self._has_id_in_sqlite3:
             warn(NO_LASTROWID)
@@ -98,7 +98,7 @@ class BaseCursor:
             raise lock_lost()
         self.rowcount = count
         if statement.kind.inserts:
-            self._lastrowid, self._has_id_in_sqlite3 = last_insert_id if count else None, bool(count)
+            self._lastrowid, self._has_id_in_sqlite3 = last_insert_id, bool(count) and not statement.kind.lacks_rows
 
     def _describe(self, statement: Statement) -> None:
         """Sets the description of new rows; None for a statement that yields no rows."""

@@ -19,7 +19,7 @@ fn a_statement_runs_again_and_again_with_other_values() {
         for round in 1..=100 {
             insert.bind(1, Value::Integer(round)).unwrap();
             let changes = insert.exec().unwrap();
-            assert_eq!((changes.last_insert_id, changes.rows_affected), (round, 1));
+            assert_eq!((changes.rowid, changes.rows_affected), (Some(round), 1));
         }
         let select = prepare(&session, "SELECT a FROM t WHERE id = :id OR a = :id");
         assert_eq!(select.parameter_name(1).unwrap(), Some(":id"));
@@ -32,7 +32,7 @@ fn a_statement_runs_again_and_again_with_other_values() {
         returning.bind(1, Value::Null).unwrap();
         assert_eq!(integer(&returning.query().unwrap()), 101);
         let changes = returning.exec().unwrap();
-        assert_eq!((changes.last_insert_id, changes.rows_affected), (102, 1));
+        assert_eq!((changes.rowid, changes.rows_affected), (Some(102), 1));
     }
 }
 

@@ -103,7 +103,7 @@ pub(super) struct Writer {
 
 impl Writer {
     /// Appends a result without columns. The flag in `changes` says that an INSERT has changed rows.
-    pub(super) fn changes(&mut self, changes: Option<(Changes, bool)>) -> Result<()> {
+    pub(super) fn changes(&mut self, changes: Option<Changes>) -> Result<()> {
         self.put(&head(changes, 0, 0), &[]);
         self.failure.take().map_or(Ok(()), Err)
     }
@@ -171,11 +171,11 @@ impl Writer {
     }
 }
 
-fn head(changes: Option<(Changes, bool)>, columns: usize, rows: usize) -> [u8; HEAD] {
-    let (numbers, has_id) = changes.unwrap_or_default();
-    let flags = u32::from(changes.is_some()) * COUNTED + u32::from(has_id) * HAS_ID;
+fn head(changes: Option<Changes>, columns: usize, rows: usize) -> [u8; HEAD] {
+    let numbers = changes.unwrap_or_default();
+    let flags = u32::from(changes.is_some()) * COUNTED + u32::from(numbers.rowid.is_some()) * HAS_ID;
     let mut head = [0; HEAD];
-    head[..8].copy_from_slice(&numbers.last_insert_id.to_le_bytes());
+    head[..8].copy_from_slice(&numbers.rowid.unwrap_or(0).to_le_bytes());
     head[8..16].copy_from_slice(&numbers.rows_affected.to_le_bytes());
     head[16..24].copy_from_slice(&(rows as u64).to_le_bytes());
     head[24..28].copy_from_slice(&(columns as u32).to_le_bytes());

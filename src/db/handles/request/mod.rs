@@ -94,7 +94,7 @@ impl SharedSession {
         let mut all = Vec::new();
         self.bind(how, entry, self.in_transaction()?, &mut all)?;
         let with_rows = if how.rows == Wanted::None { None } else { all.pop() };
-        let (mut has_committed, mut changes) = (false, (Changes::default(), false));
+        let (mut has_committed, mut changes) = (false, Changes::default());
         let explain = |error, has_committed| if has_committed { after_commits(error) } else { error };
         for bound in &all {
             let done = match bound.first() {
@@ -106,10 +106,10 @@ impl SharedSession {
             let (done, statement) = (done.map_err(|it| explain(it, has_committed))?, bound.sql.get());
             has_committed |= may_change(&statement) && !self.in_transaction().unwrap_or(false);
             if matches!(statement.kind, Sql::Insert | Sql::Change) {
-                changes.0.rows_affected = done.rows_affected;
+                changes.rows_affected = done.rows_affected;
             }
             if statement.kind == Sql::Insert && done.rows_affected > 0 {
-                changes = (done, true);
+                changes = done;
             }
         }
         let Some(last) = with_rows else {
@@ -143,7 +143,7 @@ impl SharedSession {
             let written = match results.get(start..end).and_then(<[_]>::last) {
                 Some(rows) if how.rows != Wanted::None => writer.rows(rows).map(drop),
                 Some(rows) => writer.changes(rows.changes().ok()),
-                None => writer.changes(Some(Default::default())),
+                None => writer.changes(Some(Changes::default())),
             };
             written.map_err(|error| without_rows(true, error))?;
             start = end;

@@ -35,6 +35,8 @@ const OPEN_LOCAL: u64 = 1;
 const OPEN_WRITER: u64 = 2;
 /// The OPEN flag that lets a crowded leader close the connection while it is idle. [protocol 5]
 const OPEN_FOR_DETOURS: u64 = 16;
+/// The OPEN flag that asks the leader to mark the results whose rowid is an earlier statement's. [protocol 5.6]
+const OPEN_MARKS_ROWIDS: u64 = 128;
 /// The maximum pause between OPEN requests while the node answers them with `NOT_LEADER`.
 const LONGEST_PAUSE: Duration = Duration::from_millis(100);
 /// The interval at which a connection renews its token. The search for a receipt starts at the token's log index, which must stay
@@ -157,7 +159,7 @@ impl Connection {
                     0
                 }
                 | if seeks_leader {
-                    OPEN_WRITER | (u64::from(*idle_lock_ms) << 8) | (waited_ms << 32)
+                    OPEN_WRITER | OPEN_MARKS_ROWIDS | (u64::from(*idle_lock_ms) << 8) | (waited_ms << 32)
                 } else {
                     OPEN_LOCAL
                 },

@@ -19,6 +19,10 @@ use crate::{limits, memory};
 const INSIDE: &str = "cannot start a transaction within a transaction";
 /// Makes SQLite take a transaction's snapshot now, while the copy is known to be fresh.
 const TAKE_SNAPSHOT: &str = "SELECT 1 FROM sqlite_schema LIMIT 1";
+/// Asks for the counters after a write whose rows had none.
+const NUMBERS: &str = "SELECT last_insert_rowid(), changes()";
+/// Set in a number of changed rows if the last rowid is an earlier statement's. [protocol 5.6]
+const LACKS_ROWID: u64 = 1 << 63;
 /// The most FINALIZE requests in one round trip.
 const FINALIZED: usize = 2048;
 
@@ -222,13 +226,29 @@ impl Connection {
         if !matches!(statement.kind, Sql::Insert | Sql::Change) {
             return Ok(Changes::default());
         }
-        let changes = match self.follow_up("SELECT last_insert_rowid(), changes()", deadline)? {
-            Some([rowid, count]) => numbers(statement, rowid, count.unsigned_abs()),
-            // Each changed row has returned one. A caller that reads 0 might write again.
-            None => numbers(statement, 0, returned),
-        };
-        self.reported_rowid = Some(changes.last_insert_id).filter(|rowid| *rowid != 0);
-        Ok(changes)
+        let asked = self.ask_counters(deadline);
+        let counters = self.after_success(asked)?;
+        self.reported_rowid = counters.map(|(rowid, _)| rowid).filter(|rowid| *rowid != 0);
+        // Without an answer: each changed row has returned one. A caller that reads 0 might write again.
+        let (rowid, count) = counters.unwrap_or((0, returned | LACKS_ROWID));
+        Ok(numbers(statement, rowid, count))
+    }
+
+    /// Only a RESULT says whose rowid it has, but go-dqlite refuses the EXEC of a query.
+    fn ask_counters(&mut self, deadline: Instant) -> Attempt<(i64, u64)> {
+        if !self.keeps_receipts() {
+            let [rowid, count] = self.integers(NUMBERS, deadline)?;
+            return Ok((rowid, count.unsigned_abs()));
+        }
+        match self.ask(&exec_sql(NUMBERS), deadline)? {
+            Response::Result {
+                last_insert_id,
+                rows_affected,
+                ..
+            } => Ok((last_insert_id, rows_affected)),
+            Response::Failure { code, message } => Err(refused(&Statement::READ, code, message)),
+            other => Err(unexpected(&Statement::READ, "EXEC_SQL", &other)),
+        }
     }
 
     /// Returns the prepared statement from the cache, or prepares it.
@@ -344,7 +364,12 @@ impl Connection {
         sql: &str,
         deadline: Instant,
     ) -> Attempt<Option<[i64; N]>> {
-        match self.integers(sql, deadline) {
+        let asked = self.integers(sql, deadline);
+        self.after_success(asked)
+    }
+
+    fn after_success<T>(&mut self, asked: Attempt<T>) -> Attempt<Option<T>> {
+        match asked {
             Ok(found) => Ok(Some(found)),
             Err(failed) if self.is_inside() => Err(failed.ending_connection()),
             Err(_) => {
@@ -390,16 +415,13 @@ pub(super) fn query_sql<'a>(sql: &'a str, params: Params<'a>) -> Request<'a> {
 }
 
 /// Returns the rowid and row count to report for `statement`. The server's values describe the connection's last write, which may
-/// be an earlier statement. So each value is replaced with 0 if it does not apply to `statement`.
-pub(crate) fn numbers(statement: &Statement<'_>, last_insert_id: i64, rows_affected: u64) -> Changes {
-    let rows_affected = i64::try_from(rows_affected).unwrap_or(i64::MAX);
+/// be an earlier statement. So each value is left out if it does not apply to `statement`.
+pub(crate) fn numbers(statement: &Statement<'_>, last_insert_id: i64, count: u64) -> Changes {
+    let rows_affected = (count & !LACKS_ROWID).cast_signed();
+    let has_inserted = statement.kind == Sql::Insert && rows_affected > 0 && count & LACKS_ROWID == 0;
     match statement.kind {
-        Sql::Insert if rows_affected > 0 => Changes {
-            last_insert_id,
-            rows_affected,
-        },
         Sql::Insert | Sql::Change => Changes {
-            last_insert_id: 0,
+            rowid: has_inserted.then_some(last_insert_id),
             rows_affected,
         },
         _ => Changes::default(),

@@ -143,7 +143,7 @@ impl Connection {
         }
         let counts = answers.complete.iter().filter_map(|it| it.changes);
         done.map(|()| Changes {
-            last_insert_id: 0,
+            rowid: None,
             rows_affected: counts.fold(0, |sum, it| it.rows_affected.saturating_add(sum)),
         })
     }

@@ -145,7 +145,7 @@ pub(super) fn digest(call: &Call<'_>, done: &Result<Changes>) -> Digest {
                 digest.bytes(text.map_or(&[], |text| text.as_bytes_with_nul()))
             })
         }
-        (_, Ok(changes)) => empty.numbers(changes.last_insert_id, changes.rows_affected),
+        (_, Ok(changes)) => empty.numbers(changes.rowid.unwrap_or(0), changes.rows_affected),
         (_, Err(_)) => empty,
     };
     match done {
