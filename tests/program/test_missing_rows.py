@@ -72,7 +72,7 @@ def test_constraints_hold_and_parents_may_come_last(node: Cluster, folder: Folde
         INSERT INTO parent VALUES (4, 'taken', 0);
         CREATE TRIGGER picky BEFORE INSERT ON parent WHEN new.id = 3 BEGIN SELECT RAISE(IGNORE); END""",
     )
-    done = run(*command, "child", "--missing-rows", "parent", "--yes", "--json")
+    done = run(*command, "child", "--missing-rows", "parent", "--column", "gone=", "--yes", "--json")
     child, parent = json.loads(done.stdout)["tables"]
     assert (done.returncode, child["copied"], parent["copied"], len(parent["notes"])) == (1, 20, 1, 2)
     reasons = {row["values"]["id"]: row["reason"] for row in child["unplaced"] + parent["unplaced"]}
@@ -227,8 +227,66 @@ def test_a_whole_restore_says_what_it_discards(node: Cluster, folder: Folder) ->
     assert "discards all later writes and schema changes" in ok("restore", node.list, folder.name, "--dry-run")
 
 
-def test_a_late_time_and_a_renamed_column_are_explained(node: Cluster, folder: Folder) -> None:
-    command = accident(node, folder, "CREATE TABLE t(id INTEGER PRIMARY KEY, a)", "ALTER TABLE t RENAME a TO b")
-    done = run(*command, "t", "--time", datetime.now(timezone.utc).isoformat())
-    assert "name an earlier --time" in done.stderr
-    assert "only renamed gets its default" in done.stdout
+def test_a_late_time_is_explained(node: Cluster, folder: Folder) -> None:
+    command = accident(node, folder, "CREATE TABLE t(id INTEGER PRIMARY KEY, a)", "ALTER TABLE t ADD b")
+    assert "name an earlier --time" in run(*command, "t", "--time", datetime.now(timezone.utc).isoformat()).stderr
+
+
+# Each table's migration, the options that explain it, and its rows afterwards.
+MIGRATIONS = {
+    "renamed": ("RENAME price TO cents", ["price=cents"], "1|100|a 2|200|b 9|900|c"),
+    "rekeyed": ("RENAME id TO number", ["rekeyed.id=number"], "1|100|a 2|200|b 9|900|c"),
+    "retired": ("RENAME price TO old; ADD price", ["retired.price=old"], "1|100|a| 2|200|b| 9|900|c|"),
+    "replaced": ("DROP note; ADD tax DEFAULT 7", ["note="], "1|100|7 2|200|7 9|900|7"),
+    "swapped": (
+        "RENAME price TO x; RENAME note TO price; RENAME x TO note",
+        ["swapped.price=note", "swapped.note=price"],
+        "1|100|a 2|200|b 9|900|c",
+    ),
+}
+
+
+def test_a_column_that_may_have_been_renamed_needs_a_decision(node: Cluster, folder: Folder) -> None:
+    before = after = "BEGIN;"
+    for table, (steps, _, _) in MIGRATIONS.items():
+        before += f"CREATE TABLE {table}(id INTEGER PRIMARY KEY, price DEFAULT 0, note);"
+        before += f"INSERT INTO {table} VALUES (1, 100, 'a'), (2, 200, 'b'), (9, 900, 'c');"
+        after += f"DELETE FROM {table} WHERE id = 2;" + "".join(f"ALTER TABLE {table} {step};" for step in steps.split(";"))
+    command = [*accident(node, folder, f"{before} COMMIT", f"{after} COMMIT")[:-1], "--yes"]
+    for table in MIGRATIONS:
+        assert f"nothing was changed: these columns of {table} are gone" in fails(*command, f"--missing-rows={table}")
+    for wrong, reason in [("prize=cents", "no such column"), ("price=cent", "no ordinary column"), ("price=note", "two columns")]:
+        assert reason in fails(*command, "--missing-rows=renamed", f"--column={wrong}")
+    options = [f"--column={option}" for _, options, _ in MIGRATIONS.values() for option in options]
+    assert "Rows copied: 5." in ok(*command, *options, *(f"--missing-rows={table}" for table in MIGRATIONS))
+    found = sql(node, "".join(f"SELECT * FROM {table};" for table in MIGRATIONS))
+    assert found.split() == " ".join(rows for _, _, rows in MIGRATIONS.values()).split()
+
+
+@pytest.mark.parametrize("option", ["--missing-rows", "--table"])
+def test_rows_that_were_lost_with_their_parent_are_not_forgotten(node: Cluster, folder: Folder, option: str) -> None:
+    """`others` has lost only another order's row, and `kept` has its rows as after a DELETE without foreign keys."""
+    before = """BEGIN; CREATE TABLE orders(id INTEGER PRIMARY KEY); INSERT INTO orders VALUES (1), (2), (3);
+        CREATE TABLE items(id PRIMARY KEY, up TEXT REFERENCES orders ON DELETE CASCADE); INSERT INTO items VALUES (7, 2);
+        CREATE TABLE parts(up REFERENCES items ON DELETE CASCADE); INSERT INTO parts VALUES (7);
+        CREATE TABLE mails(id PRIMARY KEY, up REFERENCES orders ON DELETE SET NULL); INSERT INTO mails VALUES (1, 2);
+        CREATE TABLE others(up REFERENCES orders); INSERT INTO others VALUES (1);
+        CREATE TABLE kept(up REFERENCES orders); INSERT INTO kept VALUES (1), (3);
+        CREATE TABLE notes(up); INSERT INTO notes VALUES (2);
+        CREATE TRIGGER tidy AFTER DELETE ON orders BEGIN DELETE FROM notes WHERE up = old.id; END; COMMIT"""
+    mistake = """DELETE FROM orders WHERE id = 2; DELETE FROM others; DELETE FROM kept WHERE up = 1;
+        PRAGMA foreign_keys = OFF; DELETE FROM orders WHERE id = 3"""
+    command = accident(node, folder, before, "SELECT 1")[:-1]
+    start = datetime.now(timezone.utc).isoformat()
+    sql(node, mistake)
+    if option == "--table":
+        ok("backup", node.list, folder.name)
+        command = ["undo", *command[1:], "--from", start, "--to", datetime.now(timezone.utc).isoformat()]
+    sql(node, "ALTER TABLE mails RENAME up TO about")
+    command += ["--yes", option, "orders"]
+    assert f"would stay so: items, mails, notes, parts. What to do: name each of those tables with {option}" in fails(*command)
+    command += [f"{option}={table}" for table in ("items", "parts", "notes")]
+    assert "would stay so: mails." in fails(*command)
+    assert sql(node, "SELECT count(*) FROM orders") == "1"
+    ok(*command, "--only-these-tables")
+    assert sql(node, "SELECT * FROM orders, items, parts, notes WHERE orders.id = items.up") == "2|7|2|7|2"

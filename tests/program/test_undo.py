@@ -110,7 +110,7 @@ def test_only_chosen_tables_are_reverted(node: Cluster, folder: Folder) -> None:
     assert "FOREIGN KEY" in fails(*command, "--table", "child", "--yes")
     assert "not an ordinary table" in fails(*command, "--table", "f")
     assert "all writes since" in fails(*command[:4], rfc3339(time.time() + 60), "--to", rfc3339(time.time() + 99))
-    assert "that period: child." in ok(*command, "--table", "T", "--stale-index", "f", "--yes")
+    assert "that period: child." in ok(*command, "--table", "T", "--only-these-tables", "--stale-index", "f", "--yes")
     assert sql(node, "SELECT count(*) FROM t; SELECT count(*) FROM child") == "3\n0"
 
 

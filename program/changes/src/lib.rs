@@ -7,13 +7,16 @@
 //! | `states` | gets states from files, a store or the cluster |
 //! | `render` | writes changes as JSON and SQL |
 //! | `triggers` | decides which triggers run while changes are applied |
+//! | `references`, `dependents` | check foreign keys, and find the tables whose rows were lost together with others |
 //! | `selection` | chooses tables and counts their changes |
 
 #![forbid(unsafe_code)]
 
 mod changes;
+mod dependents;
 mod diff;
 pub mod missing_rows;
+mod references;
 mod render;
 mod script;
 mod selection;

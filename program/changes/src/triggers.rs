@@ -15,6 +15,18 @@ pub(super) fn contains(names: &[String], name: &str) -> bool {
     names.iter().any(|other| other.eq_ignore_ascii_case(name))
 }
 
+/// Returns the ordinary tables to which the triggers of `table` may write on `event`, which is a keyword such as DELETE.
+pub(super) fn written_on(schema: &Schema, table: &str, event: &str) -> Vec<String> {
+    let own = schema
+        .all(Kind::Trigger)
+        .filter(|it| it.table.eq_ignore_ascii_case(table));
+    let fired = own.filter_map(Object::trigger).filter(|trigger| trigger.event == event);
+    let written = fired.flat_map(|trigger| trigger.written_tables);
+    written
+        .filter_map(|name| Some(schema.table(&name)?.name.clone()))
+        .collect()
+}
+
 pub(super) struct Triggers<'a> {
     schema: &'a Schema,
     edited: &'a [Edited<'a>],

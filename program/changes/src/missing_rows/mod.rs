@@ -4,17 +4,21 @@
 //!
 //! The tables are compared in a snapshot. The write lock is held only to check the missing rows again and to insert them.
 
+mod columns;
 mod table;
 
 use std::fmt;
 
 use dqlitepy::Connection as Session;
 use dqlitepy_base::failure::{Cause, Failure, Result};
-use dqlitepy_rows::{Database, Source};
+use dqlitepy_rows::{Database, Schema, Source};
 use serde_json::{Map, Value, json};
 
+use crate::dependents::{self, Dependents};
 use crate::states::live::Live;
-use table::{Row, Standing, Table, Tail, is_refusal};
+use crate::triggers::{contains, written_on};
+pub use columns::Rename;
+use table::{Row, Standing, Table, Tail, both_states, is_refusal};
 
 /// SQLITE_CONSTRAINT_FOREIGNKEY.
 const FOREIGN_KEY: i32 = 787;
@@ -42,8 +46,10 @@ pub struct RowCopy<'a> {
     past: Database<'a>,
     present: Live<'a>,
     tables: Vec<Table>,
-    /// The version of the schema that `tables` describes.
+    /// The present schema, which `tables` describes, and its version.
+    schema: Schema,
     schema_version: i64,
+    only_these_tables: bool,
 }
 
 /// What a copy has done, or would do, in each table.
@@ -66,46 +72,110 @@ struct Survey<'a> {
     tail: Option<Tail>,
 }
 
+/// What the user has asked for.
+pub struct Request<'a> {
+    pub tables: &'a [String],
+    pub renames: &'a [Rename],
+    /// Accepts that the rows of other tables stay lost which belong to the copied ones.
+    pub only_these_tables: bool,
+}
+
+fn unchanged(failure: Failure) -> Failure {
+    match failure.cause {
+        Cause::Unknown => failure,
+        _ => Failure {
+            message: format!("nothing was changed: {failure}"),
+            ..failure
+        },
+    }
+}
+
+impl Request<'_> {
+    fn tables(&self, past: &Schema, present: &Schema) -> Result<Vec<Table>> {
+        let states = self.tables.iter().map(|name| both_states(past, present, name));
+        let states = states.collect::<Result<Vec<_>>>()?;
+        self.renames.iter().try_for_each(|rename| rename.require_use(&states))?;
+        let mut tables: Vec<Table> = Vec::new();
+        for name in self.tables {
+            if !tables.iter().any(|table| table.name.eq_ignore_ascii_case(name)) {
+                tables.push(Table::new(past, present, name, self.renames)?);
+            }
+        }
+        Ok(tables)
+    }
+}
+
 impl<'a> RowCopy<'a> {
-    pub fn new(past: &'a dyn Source, present: &'a Session, names: &[String]) -> Result<Self> {
+    pub fn new(past: &'a dyn Source, present: &'a Session, request: &Request<'_>) -> Result<Self> {
         let (past, present) = (Database::open(past)?, Live::new(present)?);
         let schema_version = present.pragma("schema_version")?;
         let schema = present.schema()?;
-        let mut tables: Vec<Table> = Vec::new();
-        for name in names {
-            if !tables.iter().any(|table| table.name.eq_ignore_ascii_case(name)) {
-                tables.push(Table::new(&past.schema, &schema, name)?);
-            }
-        }
         Ok(Self {
+            tables: request.tables(&past.schema, &schema).map_err(unchanged)?,
             past,
             present,
-            tables,
+            schema,
             schema_version,
+            only_these_tables: request.only_these_tables,
         })
     }
 
     /// Counts the missing rows, and changes nothing. Constraints other than the primary key are not checked.
     pub fn plan(&self) -> Result<Outcome<'_>> {
-        let tallies = self.tables.iter().map(|table| {
-            let mut missing = 0;
-            let tally = self.compare(table, |_| missing += 1)?;
-            Ok(Tally {
-                copied: missing,
-                ..tally
-            })
+        let tallies = self.survey_all().map_err(unchanged)?.into_iter().map(|survey| Tally {
+            copied: survey.missing.len() as u64,
+            ..survey.tally
         });
-        Ok(Outcome(tallies.collect::<Result<_>>()?))
+        Ok(Outcome(tallies.collect()))
+    }
+
+    /// Surveys the tables in one snapshot.
+    fn survey_all(&self) -> Result<Vec<Survey<'_>>> {
+        self.present.session.execute_batch("BEGIN")?;
+        let surveys = self.tables.iter().map(|table| self.survey(table));
+        let surveys = surveys.collect::<Result<Vec<_>>>()?;
+        if !self.only_these_tables {
+            self.refuse_dependents(&surveys)?;
+        }
+        self.present.session.execute_batch("ROLLBACK")?;
+        Ok(surveys)
+    }
+
+    /// Fails if tables that the user has not named have lost rows together with the missing ones.
+    fn refuse_dependents(&self, surveys: &[Survey<'_>]) -> Result<()> {
+        let is_left_out = |name: &str| !self.tables.iter().any(|it| it.name.eq_ignore_ascii_case(name));
+        let (mut dependents, mut found) = (Dependents::new(&self.present, &self.schema, is_left_out)?, Vec::new());
+        for Survey { tally, missing, .. } in surveys.iter().filter(|survey| !survey.missing.is_empty()) {
+            let table = tally.table;
+            for row in missing {
+                dependents.note(&table.name, |columns| table.values(row, &columns.names));
+            }
+            // The copy runs the triggers for INSERT, which keep their own tables in step.
+            let refilled = written_on(&self.schema, &table.name, "INSERT");
+            for name in written_on(&self.schema, &table.name, "DELETE") {
+                if is_left_out(&name) && !contains(&refilled, &name) && self.may_have_lost_rows(&name)? {
+                    found.push(name);
+                }
+            }
+        }
+        found.extend(dependents.find(&self.past)?);
+        dependents::refuse(found, "--missing-rows")
+    }
+
+    fn may_have_lost_rows(&self, name: &str) -> Result<bool> {
+        let Ok(table) = Table::new(&self.past.schema, &self.schema, name, &[]) else {
+            return Ok(self.past.schema.table(name).is_some());
+        };
+        let mut has_lost = false;
+        self.compare(&table, |_| has_lost = true)?;
+        Ok(has_lost)
     }
 
     /// Inserts the missing rows in one transaction. It compares the tables again, because they may have changed since the plan.
     pub fn run(&self) -> Result<Outcome<'_>> {
         let session = self.present.session;
         let copy = || -> Result<Outcome<'_>> {
-            session.execute_batch("BEGIN")?;
-            let surveys = self.tables.iter().map(|table| self.survey(table));
-            let surveys = surveys.collect::<Result<Vec<_>>>()?;
-            session.execute_batch("ROLLBACK")?;
+            let surveys = self.survey_all()?;
             session.execute_batch("BEGIN IMMEDIATE")?;
             if self.present.pragma("schema_version")? != self.schema_version {
                 return Err(Failure::new(
@@ -117,13 +187,7 @@ impl<'a> RowCopy<'a> {
             Ok(outcome)
         };
         // Closing the session rolls the transaction back.
-        copy().map_err(|failure| match failure.cause {
-            Cause::Unknown => failure,
-            _ => Failure {
-                message: format!("nothing was changed: {failure}"),
-                ..failure
-            },
-        })
+        copy().map_err(unchanged)
     }
 
     fn insert_all<'t>(&self, surveys: Vec<Survey<'t>>) -> Result<Outcome<'t>> {

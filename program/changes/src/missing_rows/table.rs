@@ -7,6 +7,7 @@ use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_common::sql::quoted_identifier;
 use dqlitepy_rows::{Database, Encoding, Kind, Schema, Value, schema_text};
 
+use super::columns::{Rename, targets};
 use crate::render::sql::{describe, literal};
 use crate::states::live::{Live, Parameters};
 
@@ -26,8 +27,10 @@ type Fingerprint = [u64; 2];
 
 pub(super) struct Table {
     pub(super) name: String,
-    /// The columns that the table has in both states, without generated ones.
+    /// The present names of the columns that get values from the backup.
     pub(super) columns: Vec<String>,
+    /// The position of each in the backup's table.
+    origins: Vec<usize>,
     /// The positions of the primary key in `columns`; empty if there is none.
     key: Vec<usize>,
     /// The key's columns as expressions that can use its index.
@@ -84,22 +87,35 @@ fn find<'a>(schema: &'a Schema, name: &str, place: &str) -> Result<&'a dqlitepy_
         }
         _ => format!("{place} has no table {name}"),
     };
-    Err(Failure::new(format!("nothing was changed: {problem}")))
+    Err(Failure::new(problem))
+}
+
+/// Returns a table's past and present definition.
+pub(super) fn both_states<'a>(
+    past: &'a Schema,
+    present: &'a Schema,
+    name: &str,
+) -> Result<[&'a dqlitepy_rows::Table; 2]> {
+    Ok([
+        find(past, name, "the backup")?,
+        find(present, name, "the cluster's database")?,
+    ])
 }
 
 impl Table {
-    pub(super) fn new(past: &Schema, present: &Schema, name: &str) -> Result<Self> {
-        let (old, new) = (
-            find(past, name, "the backup")?,
-            find(present, name, "the cluster's database")?,
-        );
-        let settable = old
-            .columns
-            .iter()
-            .filter(|column| !column.is_generated)
-            .map(|column| column.name.clone());
-        let (columns, dropped): (Vec<_>, Vec<_>) =
-            settable.partition(|name| new.column(name).is_some_and(|index| !new.columns[index].is_generated));
+    pub(super) fn new(past: &Schema, present: &Schema, name: &str, renames: &[Rename]) -> Result<Self> {
+        let [old, new] = both_states(past, present, name)?;
+        let (mut columns, mut origins, mut dropped) = (Vec::new(), Vec::new(), Vec::new());
+        for (at, target) in targets(old, new, renames)?.into_iter().enumerate() {
+            match target {
+                Some(target) => {
+                    columns.push(new.columns[target].name.clone());
+                    origins.push(at);
+                }
+                None if old.columns[at].is_generated => {}
+                None => dropped.push(&*old.columns[at].name),
+            }
+        }
         let position = |index| columns.iter().position(|name| new.column(name) == Some(index));
         let key: Option<Vec<usize>> = new.key.iter().map(|part| position(part.column)).collect();
         let key = key.unwrap_or_default();
@@ -109,7 +125,7 @@ impl Table {
         });
         if columns.is_empty() {
             return Err(Failure::new(format!(
-                "nothing was changed: {name} has none of the columns that it has in the backup"
+                "{name} has none of the columns that it has in the backup"
             )));
         }
         let triggers = present
@@ -117,12 +133,7 @@ impl Table {
             .filter(|trigger| trigger.table.eq_ignore_ascii_case(name));
         let triggers: Vec<&str> = triggers.map(|trigger| &*trigger.name).collect();
         let notes = [
-            (!dropped.is_empty()).then(|| {
-                let names = dropped.join(", ");
-                format!(
-                    "these columns are gone and not copied: {names}. A column that was only renamed gets its default"
-                )
-            }),
+            (!dropped.is_empty()).then(|| format!("these columns are gone and not copied: {}", dropped.join(", "))),
             (!triggers.is_empty()).then(|| format!("its triggers apply to the copied rows: {}", triggers.join(", "))),
             key.is_empty()
                 .then(|| "it has no primary key, so a row that was updated since counts as missing".to_owned()),
@@ -130,6 +141,7 @@ impl Table {
         Ok(Self {
             name: name.to_owned(),
             columns,
+            origins,
             key,
             key_terms: key_terms.collect(),
             rowid: new.rowid_name().map(str::to_owned),
@@ -151,13 +163,18 @@ impl Table {
         let mut census = Census::default();
         self.count(present, &self.rows_from(None), &[], &mut census)?;
         let old = find(&past.schema, &self.name, "the backup")?;
-        let indexes: Vec<usize> = self.columns.iter().filter_map(|name| old.column(name)).collect();
         past.rows(old).try_for_each(|row| {
             let values = row?.values;
-            let row: Row = indexes.iter().map(|index| values[*index].clone()).collect();
+            let row: Row = self.origins.iter().map(|index| values[*index].clone()).collect();
             take(self.standing(&mut census, &row), row);
             Ok(())
         })
+    }
+
+    /// Returns a row's values in the named columns, if the backup has them all.
+    pub(super) fn values(&self, row: &Row, names: &[String]) -> Option<Row> {
+        let position = |name: &String| self.columns.iter().position(|it| it.eq_ignore_ascii_case(name));
+        names.iter().map(|name| row.get(position(name)?).cloned()).collect()
     }
 
     /// Looks a past row up in the census. A match is removed, so that each present row matches only one past row.

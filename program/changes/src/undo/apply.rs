@@ -7,8 +7,9 @@ use dqlitepy_rows::{Change, Table, Value, schema_text};
 use serde_json::Value as Json;
 
 use super::former::{self, Former};
+use super::list::List;
 use super::plan::Plan;
-use super::references::surplus;
+use crate::references::{Columns, Reference, surplus};
 use crate::render::sql::Edit;
 use crate::states::live::{Live, Parameters, sendable};
 
@@ -28,10 +29,7 @@ pub(super) fn apply(live: &Live<'_>, plan: &mut Plan, former: &Former) -> Result
     let mut checks = Vec::new();
     for reference in &plan.references {
         checks.push(
-            match reference
-                .changed_keys(&plan.tables, &mut plan.ready)?
-                .filter(|_| !runs_triggers)
-            {
+            match changed_keys(reference, &plan.tables, &mut plan.ready)?.filter(|_| !runs_triggers) {
                 Some([lost, gained]) => (reference.orphans_among(live, &lost)?, Some(gained)),
                 None => (reference.orphans(live)?, None),
             },
@@ -71,6 +69,29 @@ pub(super) fn apply(live: &Live<'_>, plan: &mut Plan, former: &Former) -> Result
         }
     }
     Ok(records)
+}
+
+/// Returns the keys that children lose and gain by the changes. Returns None if the changes can also affect other children.
+fn changed_keys(reference: &Reference, tables: &[Table], changes: &mut List) -> Result<Option<[Vec<Vec<Value>>; 2]>> {
+    let (mut keys, mut affects_others) = ([Vec::new(), Vec::new()], false);
+    changes.read(tables, |index, batch| {
+        let table = &tables[index];
+        // The changed rows lack virtual generated columns, so a key with such a column cannot be followed.
+        affects_others |= [&reference.child, &reference.parent].iter().any(|side| {
+            side.table.eq_ignore_ascii_case(&table.name) && side.names.iter().any(|name| table.column(name).is_none())
+        });
+        for change in &batch {
+            let of =
+                |side: &Columns| [&change.before, &change.after].map(|row| side.values(table, &row.as_ref()?.values));
+            let (child, parent) = (of(&reference.child), of(&reference.parent));
+            affects_others |= parent[0] != parent[1];
+            if child[0] != child[1] && !affects_others {
+                keys.iter_mut().zip(child).for_each(|(keys, key)| keys.extend(key));
+            }
+        }
+        Ok(())
+    })?;
+    Ok((!affects_others).then_some(keys))
 }
 
 /// Runs a statement that ends with the values of a trigger's row in sqlite_schema, for each of `rows`.

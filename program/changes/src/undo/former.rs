@@ -9,7 +9,7 @@ use dqlitepy_base::failure::Result;
 use dqlitepy_rows::{Database, Table, Value};
 use serde_json::{Value as Json, json};
 
-use super::references::{Columns, Orphans, Reference};
+use crate::references::{Columns, Orphans, Reference};
 use crate::render::json;
 use crate::states::file::FileState;
 

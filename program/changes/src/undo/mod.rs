@@ -5,7 +5,6 @@ mod former;
 mod list;
 mod moves;
 mod plan;
-mod references;
 mod request;
 
 use std::fs;
@@ -18,14 +17,17 @@ use dqlitepy_base::report;
 use dqlitepy_base::terminal::{confirm, warn};
 use dqlitepy_connect::{self as connect, Confirm, Connect};
 use dqlitepy_rows::schema_text::readable;
-use dqlitepy_rows::{Encoding, Row};
+use dqlitepy_rows::{Database, Encoding, Row};
 use serde_json::{Value as Json, json};
 
+use super::dependents::{self, Dependents};
 use super::render::json::row_event;
 use super::render::{self, sql::describe};
 use super::selection::Selection;
 use super::states::live::{Live, open_live};
 use super::states::past::{Past, PastOptions, parse_time};
+use super::triggers::{contains, written_on};
+use former::Former;
 use plan::Plan;
 use request::Request;
 
@@ -49,6 +51,9 @@ pub struct Undo {
     /// Revert only this table; may be repeated [default: all]
     #[arg(long = "table", value_name = "NAME")]
     tables: Vec<String>,
+    /// Accept that the changes stay which foreign keys or triggers have made in other tables
+    #[arg(long, requires = "tables", conflicts_with = "saved")]
+    only_these_tables: bool,
     /// Accept that this virtual table becomes stale; may be repeated
     #[arg(long = "stale-index", value_name = "NAME")]
     stale_indexes: Vec<String>,
@@ -96,6 +101,9 @@ pub(super) fn undo(options: &Undo) -> Result<()> {
     request.cluster = check_cluster(&connection, &request, options).map_err(unchanged)?;
     let live = Live::new(&session)?;
     let mut plan = checked_plan(&live, &mut request, options).map_err(unchanged)?;
+    if !options.only_these_tables {
+        refuse_dependents(&live, &mut plan, &request).map_err(unchanged)?;
+    }
     if !options.json {
         show_plan(&plan, &request)?;
     }
@@ -311,6 +319,46 @@ fn show_json(plan: &mut Plan, request: &Request, saved: Option<&str>) -> Result<
                 .try_for_each(|change| out(&row_event(&plan.tables[index], change).to_string()))
         })
     })
+}
+
+/// Fails if the changes to revert have caused others, in tables that the user has not named.
+fn refuse_dependents(live: &Live<'_>, plan: &mut Plan, request: &Request) -> Result<()> {
+    let (Former::State(former), false) = (&request.former, plan.others.is_empty()) else {
+        return Ok(());
+    };
+    let schema = live.schema()?;
+    // A table that was renamed since is not among `others` by its present name.
+    let past = Database::open(former)?;
+    let is_left_out = |name: &str| {
+        let is_chosen = plan.tables.iter().any(|it| it.name.eq_ignore_ascii_case(name));
+        contains(&plan.others, name) || (!is_chosen && past.schema.table(name).is_none())
+    };
+    let mut dependents = Dependents::new(live, &schema, is_left_out)?;
+    plan.ready.read(&plan.tables, |index, batch| {
+        let table = &plan.tables[index];
+        for change in &batch {
+            dependents.note(&table.name, |columns| {
+                let [now, then] =
+                    [&change.before, &change.after].map(|row| columns.values(table, &row.as_ref()?.values));
+                then.filter(|then| now.as_ref() != Some(then))
+            });
+        }
+        Ok(())
+    })?;
+    let mut found = dependents.find(&past)?;
+    for (table, counts) in plan.tables.iter().zip(&plan.ready.counts) {
+        // The undo inserts what the period has deleted.
+        let events = [
+            ("DELETE", counts.inserted),
+            ("UPDATE", counts.updated),
+            ("INSERT", counts.deleted),
+        ];
+        for (event, _) in events.into_iter().filter(|(_, rows)| *rows > 0) {
+            let written = written_on(&past.schema, &table.name, event);
+            found.extend(written.into_iter().filter(|name| contains(&plan.others, name)));
+        }
+    }
+    dependents::refuse(found, "--table")
 }
 
 /// Returns the plan, unless rows may have moved to other keys.

@@ -8,8 +8,8 @@ use dqlitepy_rows::schema_text::readable;
 use dqlitepy_rows::{Change, Object, Row, Schema, Table, Value};
 
 use super::list::List;
-use super::references::Reference;
 use super::request::Request;
+use crate::references::Reference;
 use crate::render::sql::{Edit, identity};
 use crate::states::live::{Live, Parameters};
 use crate::triggers::Triggers;

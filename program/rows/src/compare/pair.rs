@@ -18,7 +18,7 @@ pub struct TablePair<'a> {
 
 impl<'a> TablePair<'a> {
     /// Returns the dropped tables, and then those of the new state.
-    pub(super) fn all(old: &'a Schema, new: &'a Schema) -> Vec<Self> {
+    pub fn all(old: &'a Schema, new: &'a Schema) -> Vec<Self> {
         let pair = |table: &'a Table| {
             let names = |table: &'a Table| table.columns.iter().map(|column| &column.name);
             let is_renamed = |former: &&'a Table| {

@@ -21,7 +21,7 @@ use dqlitepy_base::output::for_terminal;
 use dqlitepy_base::report;
 use dqlitepy_base::terminal::{Bar, Unit, confirm};
 use dqlitepy_changes::FileState;
-use dqlitepy_changes::missing_rows::RowCopy;
+use dqlitepy_changes::missing_rows::{Rename, Request, RowCopy};
 use dqlitepy_cluster::{Note, without_program};
 use dqlitepy_common::reserved;
 use dqlitepy_common::secret::Secret;
@@ -61,6 +61,12 @@ pub(crate) struct Restore {
     /// Only copy the rows that this table has lost back into it, and keep everything else; may be repeated
     #[arg(long, value_name = "TABLE", conflicts_with = "output")]
     missing_rows: Vec<String>,
+    /// With --missing-rows: the present name of a column that was renamed since the backup, or none if it was dropped; may be repeated
+    #[arg(long = "column", value_name = "[TABLE.]OLD=[NEW]", value_parser = Rename::parse, requires = "missing_rows", conflicts_with = "output")]
+    renames: Vec<Rename>,
+    /// With --missing-rows: accept that the rows of other tables stay lost which were deleted together with these
+    #[arg(long, requires = "missing_rows", conflicts_with = "output")]
+    only_these_tables: bool,
     /// A file with the secret age key of an encrypted backup
     #[arg(long, value_name = "FILE")]
     identity: Option<Secret>,
@@ -265,7 +271,12 @@ impl Run<'_> {
         let past = FileState::open(self.fetch(choice, TemporaryFile::new()?)?.path())?;
         let connection = options.connection()?;
         let present = connect::open(&connection, name, false)?;
-        let copy = RowCopy::new(&past, &present, &options.missing_rows)?;
+        let request = Request {
+            tables: &options.missing_rows,
+            renames: &options.renames,
+            only_these_tables: options.only_these_tables,
+        };
+        let copy = RowCopy::new(&past, &present, &request)?;
         let mut outcome = copy.plan()?;
         outcome.summary().iter().try_for_each(|line| self.say(line))?;
         if options.time.is_none() && outcome.copied() == 0 {

@@ -1,4 +1,4 @@
-//! Checks foreign keys. An undo switches SQLite's own enforcement off, because that would also run the cascades.
+//! Reads and checks foreign keys. An undo switches SQLite's own enforcement off, because that would also run the cascades.
 
 use std::collections::HashMap;
 
@@ -6,21 +6,20 @@ use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_common::sql::quoted_identifier;
 use dqlitepy_rows::{Schema, Table, Value, schema_text};
 
-use super::list::List;
 use crate::render::sql::describe;
 use crate::states::live::{Live, Parameters};
 
 const PARAMETERS_PER_QUERY: usize = 2000;
 
 /// A table and some of its columns.
-pub(super) struct Columns {
-    pub(super) table: String,
-    pub(super) names: Vec<String>,
+pub(crate) struct Columns {
+    pub(crate) table: String,
+    pub(crate) names: Vec<String>,
 }
 
 impl Columns {
     /// Returns None for a row of another table.
-    pub(super) fn values(&self, table: &Table, row: &[Value]) -> Option<Vec<Value>> {
+    pub(crate) fn values(&self, table: &Table, row: &[Value]) -> Option<Vec<Value>> {
         let value = |name: &String| {
             row.get(table.column(name)?)
                 .filter(|value| **value != Value::Null)
@@ -32,17 +31,17 @@ impl Columns {
     }
 }
 
-pub(super) struct Reference {
-    pub(super) child: Columns,
+pub(crate) struct Reference {
+    pub(crate) child: Columns,
     /// Has no names if the parent table does not exist.
-    pub(super) parent: Columns,
+    pub(crate) parent: Columns,
 }
 
 /// How many rows refer to each key that does not exist.
-pub(super) type Orphans = HashMap<Vec<Value>, u64>;
+pub(crate) type Orphans = HashMap<Vec<Value>, u64>;
 
 /// Returns the orphans that `all` has beyond `known`.
-pub(super) fn surplus(all: &Orphans, known: &Orphans) -> Orphans {
+pub(crate) fn surplus(all: &Orphans, known: &Orphans) -> Orphans {
     let counts = all
         .iter()
         .map(|(key, count)| (key, count.saturating_sub(known.get(key).copied().unwrap_or(0))));
@@ -54,7 +53,7 @@ pub(super) fn surplus(all: &Orphans, known: &Orphans) -> Orphans {
 
 impl Reference {
     /// Returns the foreign keys from or to these tables.
-    pub(super) fn load(live: &Live<'_>, schema: &Schema, tables: &[&Table]) -> Result<Vec<Self>> {
+    pub(crate) fn load(live: &Live<'_>, schema: &Schema, tables: &[&Table]) -> Result<Vec<Self>> {
         let from = "sqlite_schema AS s, pragma_foreign_key_list(s.name) AS k \
                     WHERE s.type = 'table' AND s.rootpage ORDER BY s.name, k.id, k.seq";
         let rows = live.collect(&["s.name", "k.id", "k.[table]", "k.[from]", "k.[to]"], from, &[])?;
@@ -79,33 +78,8 @@ impl Reference {
             .collect())
     }
 
-    /// Returns the keys that children lose and gain by the changes. Returns None if the changes can also affect other children.
-    pub(super) fn changed_keys(&self, tables: &[Table], changes: &mut List) -> Result<Option<[Vec<Vec<Value>>; 2]>> {
-        let (mut keys, mut affects_others) = ([Vec::new(), Vec::new()], false);
-        changes.read(tables, |index, batch| {
-            let table = &tables[index];
-            // The changed rows lack virtual generated columns, so a key with such a column cannot be followed.
-            affects_others |= [&self.child, &self.parent].iter().any(|side| {
-                side.table.eq_ignore_ascii_case(&table.name)
-                    && side.names.iter().any(|name| table.column(name).is_none())
-            });
-            for change in &batch {
-                let of = |side: &Columns| {
-                    [&change.before, &change.after].map(|row| side.values(table, &row.as_ref()?.values))
-                };
-                let (child, parent) = (of(&self.child), of(&self.parent));
-                affects_others |= parent[0] != parent[1];
-                if child[0] != child[1] && !affects_others {
-                    keys.iter_mut().zip(child).for_each(|(keys, key)| keys.extend(key));
-                }
-            }
-            Ok(())
-        })?;
-        Ok((!affects_others).then_some(keys))
-    }
-
     /// Returns those of the children's keys that have no parent, without reading the children.
-    pub(super) fn orphans_among(&self, live: &Live<'_>, keys: &[Vec<Value>]) -> Result<Orphans> {
+    pub(crate) fn orphans_among(&self, live: &Live<'_>, keys: &[Vec<Value>]) -> Result<Orphans> {
         let columns: Vec<String> = (1..=self.child.names.len())
             .map(|number| format!("c.column{number}"))
             .collect();
@@ -122,7 +96,7 @@ impl Reference {
     }
 
     /// Scans the children. `PRAGMA foreign_key_check` would not tell the rows of a table WITHOUT ROWID apart.
-    pub(super) fn orphans(&self, live: &Live<'_>) -> Result<Orphans> {
+    pub(crate) fn orphans(&self, live: &Live<'_>) -> Result<Orphans> {
         let columns: Vec<String> = self
             .child
             .names
@@ -151,7 +125,7 @@ impl Reference {
         format!("{children} AS c WHERE {}", conditions.join(" AND "))
     }
 
-    pub(super) fn refuse(&self, live: &Live<'_>, orphans: &Orphans) -> Result<()> {
+    pub(crate) fn refuse(&self, live: &Live<'_>, orphans: &Orphans) -> Result<()> {
         match orphans.keys().next() {
             None => Ok(()),
             Some(key) => Err(Failure::new(format!(

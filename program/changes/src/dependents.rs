@@ -1,0 +1,165 @@
+//! Finds the tables whose rows were lost together with the rows that a command brings back.
+//!
+//! The action of a foreign key does not matter, because programs such as Django delete the children themselves.
+
+use std::collections::{HashMap, HashSet};
+
+use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_rows::schema_text::readable;
+use dqlitepy_rows::{Database, Schema, Table, TablePair, Value};
+
+use crate::references::{Columns, Reference};
+use crate::states::live::Live;
+use crate::triggers::contains;
+
+type Key = Vec<Value>;
+
+pub(crate) struct Dependents<'a> {
+    live: &'a Live<'a>,
+    /// The present schema, whose names all arguments and results use.
+    schema: &'a Schema,
+    references: Vec<Reference>,
+    /// For each reference, the keys of the parents that return.
+    returning: Vec<HashSet<Key>>,
+}
+
+impl<'a> Dependents<'a> {
+    /// Only the tables for which `is_left_out` holds can be found.
+    pub(crate) fn new(live: &'a Live<'a>, schema: &'a Schema, is_left_out: impl Fn(&str) -> bool) -> Result<Self> {
+        let tables: Vec<&Table> = schema.tables.iter().filter(|it| is_left_out(&it.name)).collect();
+        let mut references = Reference::load(live, schema, &tables)?;
+        references.retain(|reference| is_left_out(&reference.child.table));
+        Ok(Self {
+            live,
+            schema,
+            returning: vec![HashSet::new(); references.len()],
+            references,
+        })
+    }
+
+    /// Notes that a row returns to `table`. `key_of` gives its values in some columns, if they are new there.
+    pub(crate) fn note(&mut self, table: &str, key_of: impl Fn(&Columns) -> Option<Key>) {
+        for (Reference { parent, .. }, keys) in self.references.iter().zip(&mut self.returning) {
+            if parent.table.eq_ignore_ascii_case(table) {
+                keys.extend(key_of(parent).and_then(|key| comparable(self.schema, parent, key)));
+            }
+        }
+    }
+
+    /// Returns the tables in which more rows referred to a returning parent in `past` than now, and so on for their children.
+    pub(crate) fn find(mut self, past: &Database<'_>) -> Result<Vec<String>> {
+        let (pairs, mut found) = (TablePair::all(&past.schema, self.schema), Vec::new());
+        // Each round uses up the keys of one reference, and a table adds keys only when it is found.
+        while let Some(number) = self.returning.iter().position(|keys| !keys.is_empty()) {
+            let keys = std::mem::take(&mut self.returning[number]);
+            let reference = &self.references[number];
+            let name = reference.child.table.clone();
+            let Some(child) = Past::of(&pairs, past, &name).filter(|_| !contains(&found, &name)) else {
+                continue;
+            };
+            if reference.child.names.iter().any(|name| child.column(name).is_none()) {
+                // The backup lacks a column that was added since, or is computed. So any lost row may have been a child.
+                if past.rows(child.table).count() as u64 > self.live.count(&name)? {
+                    found.push(name);
+                }
+                continue;
+            }
+            let lost = self.keys_with_lost_children(reference, &keys, past, &child)?;
+            if lost.is_empty() {
+                continue;
+            }
+            for row in past.rows(child.table) {
+                let row = row?.values;
+                let key = self.parent_key(&self.references[number], &child, &row);
+                if key.is_some_and(|key| lost.contains(&key)) {
+                    self.note(&name, |columns| child.values(columns, &row));
+                }
+            }
+            found.push(name);
+        }
+        Ok(found)
+    }
+
+    fn keys_with_lost_children(
+        &self,
+        reference: &Reference,
+        keys: &HashSet<Key>,
+        past: &Database<'_>,
+        child: &Past<'_>,
+    ) -> Result<HashSet<Key>> {
+        let mut counts = HashMap::<Key, u64>::new();
+        for row in past.rows(child.table) {
+            let key = self.parent_key(reference, child, &row?.values);
+            if let Some(key) = key.filter(|key| keys.contains(key)) {
+                *counts.entry(key).or_default() += 1;
+            }
+        }
+        if !counts.is_empty() {
+            // Where foreign keys are off, the children outlive their parent.
+            for (key, orphans) in reference.orphans(self.live)? {
+                let key = comparable(self.schema, &reference.parent, key);
+                if let Some(count) = key.and_then(|key| counts.get_mut(&key)) {
+                    *count = count.saturating_sub(orphans);
+                }
+            }
+        }
+        counts.retain(|_, count| *count > 0);
+        Ok(counts.into_keys().collect())
+    }
+
+    fn parent_key(&self, reference: &Reference, child: &Past<'_>, row: &[Value]) -> Option<Key> {
+        comparable(self.schema, &reference.parent, child.values(&reference.child, row)?)
+    }
+}
+
+/// Converts a key to the form in which the parent's columns compare it. Returns None for a key with NULL, which refers to nothing.
+fn comparable(schema: &Schema, parent: &Columns, key: Key) -> Option<Key> {
+    let table = schema.table(&parent.table)?;
+    let convert = |(name, value): (&String, Value)| {
+        let column = table.column(name).map(|index| &table.columns[index]);
+        (value != Value::Null).then(|| column.and_then(|it| it.comparable(value.clone())).unwrap_or(value))
+    };
+    parent.names.iter().zip(key).map(convert).collect()
+}
+
+/// A table of the past state, whose rows are read by the present names of its columns.
+struct Past<'a> {
+    table: &'a Table,
+    /// Knows of renames, unless the primary key has changed.
+    pair: Option<&'a TablePair<'a>>,
+}
+
+impl<'a> Past<'a> {
+    fn of(pairs: &'a [TablePair<'a>], past: &'a Database<'_>, name: &str) -> Option<Self> {
+        let is_named = |pair: &&TablePair<'_>| pair.new.is_some_and(|new| new.name.eq_ignore_ascii_case(name));
+        let pair = pairs.iter().find(is_named).filter(|pair| pair.old.is_some());
+        let table = pair.and_then(|pair| pair.old).or_else(|| past.schema.table(name))?;
+        Some(Self { table, pair })
+    }
+
+    fn column(&self, name: &str) -> Option<usize> {
+        match self.pair {
+            Some(pair) => pair.origins[pair.table.column(name)?],
+            None => self.table.column(name),
+        }
+    }
+
+    fn values(&self, columns: &Columns, row: &[Value]) -> Option<Key> {
+        let value = |name: &String| row.get(self.column(name)?).cloned();
+        columns.names.iter().map(value).collect()
+    }
+}
+
+/// Fails if there are such tables. `option` is the one that names a table.
+pub(crate) fn refuse(mut tables: Vec<String>, option: &str) -> Result<()> {
+    tables.sort();
+    tables.dedup();
+    if tables.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::new(format!(
+        "rows of other tables were deleted or changed together with these rows, and would stay so: {}. What to do: name each \
+         of those tables with {option} too, or accept that with --only-these-tables",
+        readable(&tables.join(", "))
+    )))
+}
