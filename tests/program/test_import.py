@@ -33,7 +33,7 @@ def rows(db: tuple[str, str], table: str) -> str:
 @pytest.mark.needs("sqlite3")
 def test_the_same_rows_as_in_sqlite3(db: tuple[str, str], tmp_path: Path) -> None:
     path = tmp_path / "t.csv"
-    path.write_bytes(b'name,"the age",city\r\n"O\'Neil, ""Bob""",41,"New\nYork"\r\nAnn,,\r\nshort\r\nlong,1,2,3\r\n')
+    path.write_bytes(b'name,"the age",city\r\n"O\'Neil, ""Bob""",41,"New\nYork"\r\nAnn,,\r\nshort\r\n')
     commands = [f".import --csv {path} t", ".mode quote", "SELECT * FROM t", "SELECT sql FROM sqlite_schema WHERE name = 't'"]
     expected = subprocess.run(["sqlite3", ":memory:", *commands], capture_output=True, check=False)
     found = run(*db, *commands)

@@ -6,6 +6,7 @@ import csv
 import io
 import json
 import random
+import re
 import subprocess
 import uuid
 
@@ -72,7 +73,6 @@ def test_ordinary_files(load, name, options):
         ("name;price\nA;1,5\nB;2,5\n", "--csv", [{"name": "A", "price": "1,5"}, {"name": "B", "price": "2,5"}]),
         ('"a,x";"b"\n"c,y";"d"\n', "--csv", [{"a,x": "c,y", "b": "d"}]),
         ("name\nAnn\nSmith, John\nBob\n", "", [{"name": "Ann"}, {"name": "Smith, John"}, {"name": "Bob"}]),
-        ("name\nAnn\nSmith,John\n", "--csv", [{"name": "Ann"}, {"name": "Smith"}]),
         ("a,b\n", "--separator tab --columns line", [{"line": "a,b"}]),
         ('"Q1" report\na,b\n1,2\n', "--skip 1", [{"a": "1", "b": "2"}]),
         ('a,b\n"x" y,2\n', "--quote none", [{"a": '"x" y', "b": "2"}]),
@@ -270,6 +270,28 @@ def test_fields_beyond_the_columns_are_left_out_with_a_note(load):
     assert (done.returncode, rows) == (0, ANN), done.stderr
     assert 'left out field 1, because "id"' in done.stderr
     assert 'left out field 5, because "notes"' in done.stderr
+
+
+@pytest.mark.parametrize(
+    ("content", "refused", "stored"),
+    [
+        ("1,a,10\n2,b,20\n3,Acme, Inc.,30\n", [3], [1, 2]),
+        ("1,a,10\n3,Acme, Inc.,\n", [2], [1]),
+        ("id,name,sum\n1,a,10,5\n2,b,20,5\n", [2, 3], []),
+        ("id,name,sum,\n1,a,10,\n3,Acme, Inc.,30\n", [3], [1]),
+        ("1,a,10,x\n2,b,20,\n3,Acme, Inc.,30,x\n4,d,40,x\n", [3], [1, 2, 4]),
+    ],
+    ids=["one line", "empty last value", "decimal commas", "padded by a spreadsheet", "all lines have extras"],
+)
+def test_a_line_whose_values_may_be_shifted_is_refused(load, content, refused, stored):
+    done, rows = load(content, before="CREATE TABLE t(id INT, name, sum)")
+    assert (done.returncode, [row["id"] for row in rows]) == (1, stored), done.stderr
+    assert [int(line) for line in re.findall(r"t.csv:(\d+): .* may be shifted", done.stderr)] == refused
+
+
+def test_a_separator_in_a_single_column_cuts_no_value_off(load):
+    done, rows = load("name\nAnn\nSmith,John\n")
+    assert (done.returncode, rows) == (1, [{"name": "Ann"}]), done.stderr
 
 
 def test_a_row_that_has_a_name_of_a_column_can_be_imported(load):

@@ -10,6 +10,7 @@ use super::header::Layout;
 use super::is_refusal;
 use super::late_check;
 use super::records::{Record, Records};
+use super::widths::Widths;
 
 /// Bytes of rows that go in one transaction: all of them or none.
 const BATCH: usize = 1 << 20;
@@ -32,7 +33,7 @@ pub(super) struct Inserter<'a> {
     is_inside: bool,
     /// The columns that receive a value.
     pub(super) targets: Vec<Column>,
-    /// Rows that are in the table, rows that it refused, and the last line that was dealt with.
+    /// Rows that are in the table, rows that were refused, and the last line that was dealt with.
     pub(super) kept: u64,
     pub(super) refused: u64,
     pub(super) last_line: u64,
@@ -73,12 +74,23 @@ impl<'a> Inserter<'a> {
     }
 
     /// `size` is that of the file, for the progress bar.
-    pub(super) fn run(&mut self, mut records: Records<'_>, size: u64) -> Result<()> {
+    pub(super) fn run(&mut self, mut records: Records<'_>, widths: &Widths, size: u64) -> Result<()> {
         let bar = Bar::new("import", Unit::Bytes);
         let (mut batch, mut bytes, mut limit) = (Vec::new(), 0, BATCH);
         while let Some(record) = records.next()? {
             let is_blank = self.columns.len() > 1 && record.fields.len() == 1 && record.filled() == 0;
             if is_blank {
+                continue;
+            }
+            if let Some(expected) = widths.exceeded_by(&record) {
+                self.refused += 1;
+                warn(&format!(
+                    "{}:{}: expected {expected} columns but found {} - refused, because its values may be shifted. Put quotes \
+                     around a value that contains the separator",
+                    self.path,
+                    record.line,
+                    record.fields.len()
+                ));
                 continue;
             }
             let row = self.row(record);

@@ -11,6 +11,7 @@ mod line;
 mod names;
 mod records;
 mod request;
+mod widths;
 
 use dqlitepy_base::failure::{Cause, Failure, Result};
 use dqlitepy_base::terminal::{Running, warn};
@@ -23,6 +24,7 @@ use input::Input;
 use insert::Inserter;
 use records::{Dialect, Records};
 use request::Request;
+use widths::Widths;
 
 pub(super) fn import(shell: &mut Shell, words: &[String]) -> Result<()> {
     let request = Request::parse(words, &shell.format.separators.0)?;
@@ -49,7 +51,9 @@ pub(super) fn import(shell: &mut Shell, words: &[String]) -> Result<()> {
     let (is_inside, dialect) = (session.in_transaction(), survey.dialect);
     let targets = column::describe(session, table, &layout, &survey.last_empty)?;
     let mut inserter = Inserter::new(session, path, table, &layout, targets);
-    let outcome = Records::open(&input, dialect, layout.skip).and_then(|records| inserter.run(records, input.size));
+    let widths = Widths::new(&survey, &layout);
+    let outcome =
+        Records::open(&input, dialect, layout.skip).and_then(|records| inserter.run(records, &widths, input.size));
     for column in &inserter.targets {
         column.report(path);
     }
