@@ -237,6 +237,8 @@ def delete_files(top: Path) -> None:
 def test_a_store_that_has_lost_one_database_gives_no_service_without_it(node: Cluster, folder: Folder, lose, evidence) -> None:
     """A killed backup leaves no note of a history's end, and 0.9 leaves only such notes."""
     add(node, "row")
+    ok("backup", node.list, folder.name)
+    earlier = listed(folder)["restorable"][-1]["to"]
     for name in ("other.db", "deleted.db"):
         ok("--create", node.list, name, "CREATE TABLE t(a)")
     ok("backup", node.list, folder.name)
@@ -251,6 +253,11 @@ def test_a_store_that_has_lost_one_database_gives_no_service_without_it(node: Cl
     said = refused_start("new", "--restore-from", folder.name)
     assert refusal in said and refusal in fails("restore", node.list, folder.name, "--yes")
     assert "`dqlitepy restore --database`" in said
+    to_time = ("restore", node.list, folder.name, "--dry-run", "--time")
+    assert refusal in fails(*to_time, rfc3339(time.time() + 1))
+    # Only the note of a history's end tells when it began.
+    done = run(*to_time, earlier)
+    assert (done.returncode, "other.db is left out" in done.stderr) == ((0, True) if evidence == "*.end" else (1, False))
     ok("restore", folder.name, "--database", "app.db", "--output", "copy.db")
     ok("delete", node.list, "other.db", "--yes")
     assert refusal in run("status", "--check", "--backup", folder.name, node.list).stderr

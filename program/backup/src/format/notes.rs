@@ -121,6 +121,11 @@ impl Notes {
         Ok(notes)
     }
 
+    /// Returns true if the notes prove that the database's first history began after `time`.
+    pub fn began_after(&self, time: Time) -> bool {
+        self.ends.keys().any(|id| id.sequence == 1) && self.ends.keys().all(|id| id.began > time)
+    }
+
     /// Returns the clusters whose backups of the database the store should have. Before 0.10, only the end of a history left a note.
     pub fn writers(&self) -> BTreeSet<ClusterId> {
         let ended = self.ends.keys().filter(|_| !self.was_deleted).map(|id| id.cluster);

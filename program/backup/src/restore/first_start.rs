@@ -10,7 +10,7 @@ use crate::archive::digest;
 use crate::archive::losses::{has_backups, lost};
 use crate::clock::Time;
 use crate::format::names::ClusterId;
-use crate::format::notes::{self, CREATED};
+use crate::format::notes::{self, CREATED, Notes};
 use crate::format::paths::{CATALOG, is_generated};
 use crate::ownership::descent::{CHANGED, FOLDER};
 use crate::ownership::heartbeat::{read_json, signers};
@@ -85,8 +85,17 @@ pub fn require_all(store: &dyn Store, plan: &Plan) -> Result<()> {
     // Retention deletes all histories of a database that `run` has purged, and the notes only afterwards.
     let has_path = |name: &str| plan.paths.iter().flat_map(|it| it.live.values()).any(|it| it == name);
     let may_be_purged = |name: &str| found.contains(CATALOG) && is_generated(name) && !has_path(name);
-    let lost = lost(store, |name| !found.contains(name) && !may_be_purged(name))?;
-    let Some(first) = lost.first() else {
+    let mut needed = Vec::new();
+    for name in lost(store, |name| !found.contains(name) && !may_be_purged(name))? {
+        match plan.time.filter(|_| !has_path(&name)) {
+            // The plan would leave it out even if the store had its backups.
+            Some(time) if Notes::load(store, &name)?.began_after(time) => {
+                log::warn!("{name} is left out, because its backups began after {time}. The store has lost them");
+            }
+            _ => needed.push(name),
+        }
+    }
+    let Some(first) = needed.first() else {
         return Ok(());
     };
     let message = format!(
@@ -94,7 +103,7 @@ pub fn require_all(store: &dyn Store, plan: &Plan) -> Result<()> {
          other databases in `dqlitepy restore --database`, which needs no right to change the store. To continue without a \
          database for good, remove its notes from the store, such as the folder {}",
         store.name(),
-        lost.join(", "),
+        needed.join(", "),
         notes::folder(first)
     );
     Err(Failure::with_cause(Cause::NoBackup, message))

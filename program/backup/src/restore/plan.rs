@@ -62,6 +62,8 @@ pub struct Plan {
     pub cluster: ClusterId,
     /// The cluster whose data the plan brings: `cluster`, or its predecessor if it began empty and adds nothing.
     pub source: ClusterId,
+    /// None for a restore of the newest states.
+    pub(super) time: Option<Time>,
     /// The digest of the newest states that the plan has seen; None for a restore to a time.
     digest: Option<String>,
     /// Lists the other clusters of the store whose data the source may lack.
@@ -191,6 +193,7 @@ impl Plan {
             complete_until: None,
             cluster: succession.cluster,
             source: succession.cluster,
+            time,
             digest: None,
             warning: None,
         };
