@@ -320,7 +320,7 @@ def test_a_wrong_certificate_fails_before_the_deadline(hosts):
     ):
         for command in (f"{options} db1:9001 app.db 'SELECT 1'", f"{options} {ALL} app.db 'SELECT 1'", f"status {options} {ALL}"):
             done = hosts.run(f"dqlitepy {command}")
-            assert done.returncode == (3 if "status" in command else 1), command
+            assert done.returncode == 1, command
             assert "no connection is possible" in done.stderr + done.stdout
             assert advice in done.stderr + done.stdout
             assert "retry is safe" not in done.stderr

@@ -55,3 +55,6 @@ def test_commands_reach_the_leader_at_an_alias(tmp_path: Path, folder: Folder) -
         ok("backup", secret, alias, folder.name)
         refused = run("--tls-secret=other", alias, "app.db", "SELECT 7")
         assert refused.returncode == 1 and "certificate" in refused.stderr
+        for options in (["--tls-secret=other"], []):
+            refused = run("status", *options, alias)
+            assert (refused.returncode, " refuses " in refused.stdout, "Start it" in refused.stderr) == (1, True, False), refused

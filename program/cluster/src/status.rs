@@ -93,7 +93,12 @@ pub fn status(options: Status, local: &[Finding]) -> Result<i32> {
 
 fn exit_code(Report { survey, verdict }: &Report, check: bool) -> i32 {
     if survey.leader.is_none() {
-        return 3;
+        // Waiting does not help against a refusal.
+        return if survey.members.iter().any(|it| it.refuses) {
+            1
+        } else {
+            3
+        };
     }
     if !check || verdict.healthy {
         return 0;
@@ -201,7 +206,12 @@ fn show(found: &Report, removed: Option<Finding>, as_json: bool) -> Result<()> {
         Some(format!("{} uses the secret {used}{other}", member.address))
     }));
     lines.extend(cluster_id.iter().map(|id| format!("Cluster id: {id}")));
-    lines.extend(problem.iter().map(|problem| format!("No leader: {problem}")));
+    let lack = if members.iter().any(|it| it.refuses) {
+        "No access"
+    } else {
+        "No leader"
+    };
+    lines.extend(problem.iter().map(|problem| format!("{lack}: {problem}")));
     lines.iter().for_each(|line| warn(line));
     Ok(())
 }
@@ -209,6 +219,7 @@ fn show(found: &Report, removed: Option<Finding>, as_json: bool) -> Result<()> {
 fn row(member: &Member) -> Vec<String> {
     let (answer, storage) = (member.answer.as_ref(), member.storage());
     let state = match answer {
+        None if member.refuses => "refuses",
         None => "unreachable",
         _ if member.leader => "leader",
         _ if member.doubt().is_some() => "in doubt",

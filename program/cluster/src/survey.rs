@@ -41,6 +41,9 @@ pub struct Member {
     /// Only a leader tells the roles.
     pub role: Option<&'static str>,
     pub reachable: bool,
+    /// It runs, but does not accept this client's certificate, or the lack of one.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub refuses: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
     #[serde(flatten)]
@@ -183,7 +186,9 @@ impl Survey {
     /// With `writes`, each member also tests its disk.
     pub(super) fn take_with(client: &Client, addresses: &str, writes: bool) -> Result<Self> {
         let listed = client.members().and_then(|members| Ok((members, client.leader()?)));
-        let (mut members, leader, problem): (Vec<Member>, _, _) = match listed.map_err(Failure::from) {
+        let listed = listed.map_err(Failure::from);
+        let is_refused = listed.as_ref().is_err_and(Failure::needs_operator);
+        let (mut members, leader, problem): (Vec<Member>, _, _) = match listed {
             Ok((members, leader)) => (
                 members.into_iter().map(|it| Member::listed(it, &leader)).collect(),
                 Some(leader),
@@ -195,6 +200,9 @@ impl Survey {
         members.sort_by_key(|member| !member.leader);
         members.iter_mut().for_each(|member| member.writes = writes);
         ask_all(&mut members, addresses);
+        if is_refused {
+            find_refusals(&mut members);
+        }
         // Only now have all members loaded their present certificates, which the others must accept.
         let has_tls = |member: &Member| member.setup().is_some_and(|it| it.valid_until.is_some());
         if members.len() > 1 && members.iter().any(has_tls) && members.iter().all(|it| it.reachable) {
@@ -303,6 +311,19 @@ fn ask_all(members: &mut [Member], addresses: &str) {
             } else {
                 scope.spawn(move || member.ask_until_current(addresses, began, committed));
             }
+        }
+    });
+}
+
+/// Tells the members that refuse this client from those that are down. Only a search for the leader makes that difference.
+fn find_refusals(members: &mut [Member]) {
+    thread::scope(|scope| {
+        for member in members.iter_mut().filter(|it| !it.reachable) {
+            scope.spawn(|| {
+                if let Ok(client) = connect::client(&member.address, PATIENCE_MS) {
+                    member.refuses = client.leader().is_err_and(|it| Failure::from(it).needs_operator());
+                }
+            });
         }
     });
 }

@@ -18,6 +18,7 @@ const TOLERATED_LAG: u64 = 100;
 pub enum Fault {
     /// Holds whether the cluster has a leader.
     Unreachable(bool),
+    Refuses,
     DiskFull,
     DiskFailing,
     FilesMissing,
@@ -48,6 +49,7 @@ impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unreachable(_) => f.write_str("is unreachable"),
+            Self::Refuses => f.write_str("refuses this client"),
             Self::DiskFull => f.write_str("has a full disk"),
             Self::DiskFailing => f.write_str("cannot write to its data directory"),
             Self::FilesMissing => f.write_str("has lost its file `pages` or files of its log"),
@@ -73,6 +75,7 @@ impl Fault {
     pub fn name(&self) -> &'static str {
         match self {
             Self::Unreachable(_) => "unreachable",
+            Self::Refuses => "refuses",
             Self::DiskFull => "disk full",
             Self::DiskFailing | Self::FilesMissing => "disk fault",
             Self::InDoubt(_) => "in doubt",
@@ -96,6 +99,7 @@ impl Fault {
             Self::FilesMissing => {
                 "Do not stop it: it stores its data again. If this lasts, back up the databases and read its log."
             }
+            Self::Refuses => "Give this command the cluster's `--tls-secret`, or a certificate of the cluster.",
             Self::Unreachable(false) => "Start it, or check its host and the network.",
             Self::Unreachable(true) => {
                 "Start it, or check its host and the network. If it is gone for good, use `dqlitepy remove CLUSTER MEMBER`."
@@ -314,6 +318,9 @@ fn differing_databases(one: &Member, other: &Member) -> Vec<String> {
 /// Returns the most important fault of one of `members`.
 pub fn member_fault(member: &Member, members: &[Member]) -> Option<Fault> {
     let leader = leader_of(members);
+    if member.refuses {
+        return Some(Fault::Refuses);
+    }
     if !member.reachable {
         return Some(Fault::Unreachable(leader.is_some()));
     }
