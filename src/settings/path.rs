@@ -7,10 +7,10 @@ use crate::error::{Error, Result};
 
 const SQLITE_HEADER: &[u8] = b"SQLite format 3\0";
 
-/// Refuses each folder but the parent of the node's `dir`, because `ada/app.db` and `bob/app.db` would be one database.
+/// Refuses each folder but the node's `dir` and its parent, because `ada/app.db` and `bob/app.db` would be one database.
 pub(super) fn check_folder(path: &Path, dir: Option<&Path>, database: &str) -> Result<()> {
     let folder = resolve(path.parent().unwrap_or(path));
-    if dir.is_some_and(|dir| resolve(dir.parent().unwrap_or(dir)) == folder) {
+    if dir.is_some_and(|dir| dir.ancestors().take(2).any(|it| resolve(it) == folder)) {
         return Ok(());
     }
     Err(Error::invalid(format!(

@@ -267,7 +267,7 @@ def test_two_folders_do_not_share_a_database(process, keys):
         "run('DELETE FROM t', 'bob/app.db')",
         "run('DELETE FROM t', 'bob/app.db', dir='../data')",
         "run('DELETE FROM t', 'bob/app.db', dir='nested/own', address='127.0.0.1:0')",
-        "run('DELETE FROM t', 'bob/app.db', dir='.', address='127.0.0.1:0')",
+        "run('DELETE FROM t', 'bob/app.db', dir='../ada', address='127.0.0.1:0')",
         "run('DELETE FROM t', 'file:bob%2Fapp.db', dir=None, address=None, cluster=keys['address'])",
         "asyncio.run(opened('bob/app.db'))",
         f"sqlalchemy.create_engine('libdqlitepy:///bob/app.db?dir={keys['dir']}&address={keys['address']}')",
@@ -275,6 +275,8 @@ def test_two_folders_do_not_share_a_database(process, keys):
         refused(worker, second, "bob/app.db would be the same database.*alias=yes")
     for same in ("'./app.db'", "'bob/../app.db'", "'bob/app.db', alias=True", "'file:bob/b.db?database=app.db'"):
         assert worker(f"run({READ}, {same})") == [[7]]
+    assert worker(f"run({READ}, keys['dir'] + '/app.db')") == [[7]]
+    worker(f"os.mkdir('ada'); run({CREATE}, 'ada/app.db', dir='.', address='127.0.0.1:0')")
     worker(f"os.mkdir('bob'); run({CREATE}, 'bob/app.db', dir='own', address='127.0.0.1:0')")
     worker(
         f"def extension(path, more=''): return sqlite3.connect(f'file:{{path}}?cluster={keys['address']}{{more}}', uri=True)"
