@@ -65,6 +65,8 @@ class BlockingCursor(BaseCursor):
                     if (source._has_temporary or kind.names_temporary) and source._may_be_temporary(statement):
                         statement.target = complete(source._ask, target_of(statement))
                     if kind.reads:
+                        if source._expects_open_transaction:
+                            complete(source._note_read)
                         self._read(statement)
                     elif kind.lacks_rows:
                         last_id, count = statement.changes
@@ -74,6 +76,8 @@ class BlockingCursor(BaseCursor):
                             self._note_changes(statement, last_id.value if has_id else None, count.value)
                     else:
                         self._query(statement)
+                    if kind.begins and source._read_version is not None:
+                        complete(source._check_reads)
                 except BaseException as error:
                     self._note_failure(statement, error)
                     raise
@@ -82,7 +86,7 @@ class BlockingCursor(BaseCursor):
                         source._statements[sql] = statement
                     else:
                         source._statements.keep(statement)
-                if not kind.reads or source._watch or source._expects_open_transaction:
+                if not kind.reads or source._watch:
                     source._note_statement(statement)
             finally:
                 self._is_in_use = False

@@ -10,10 +10,6 @@ from libdqlitepy._binding.closer import Closer
 from libdqlitepy._sql.statement import Statement, words_of
 from libdqlitepy.errors import SQL, Error, PortingWarning
 
-UNPROTECTED_READ = (
-    "unlike in sqlite3, autocommit=False begins a transaction only with its first change, so others may have changed the rows "
-    "that were read before. Call begin('IMMEDIATE') before reading, or leave the argument out"
-)
 NO_LASTROWID = "lastrowid is None where sqlite3 has an id: read it directly after the INSERT, or add the id to its RETURNING"
 _LOCKED_OUT = (
     "unlike in sqlite3, CREATE ... IF NOT EXISTS begins a transaction, which keeps the write lock even if the object exists. "
