@@ -62,6 +62,25 @@ def test_finalizers_use_their_connection(node, database, connection):
     assert connection.execute("SELECT count(DISTINCT name) FROM t").fetchone() == (9,)
 
 
+LATE_COMMIT = """
+import asyncio, sys, typing
+import libdqlitepy as db
+
+class Store:
+    def __del__(self):
+        self.connection.commit()
+
+store: typing.Optional[Store] = Store()
+store.connection = db.connect(addresses=sys.argv[1], database=sys.argv[2])
+store.connection.execute("CREATE TABLE t AS SELECT 7")
+"""
+
+
+def test_a_global_commits_the_main_threads_changes_at_exit(node, database, connection):
+    assert run_python(LATE_COMMIT, node.address, database) == (0, "", "")
+    assert connection.execute("SELECT * FROM t").fetchall() == [(7,)]
+
+
 LATE_CLOSE = """
 import atexit, sys
 def close(node):

@@ -79,8 +79,10 @@ def flow() -> Caller:
         context = context if running else next(filter(_is_entered, gc.get_referents(token)), None)
     known.task, known.context = weakref.ref(running) if running else None, None if context is None else weakref.ref(context)
     hash(known.task)  # caches the hash, which a dead reference cannot compute. A call can outlast its task
-    known.thread_lives = weakref.ref(vars(_of_thread).setdefault("sign", Flow()))
     known.thread, known.ref = threading.get_ident(), weakref.ref(known)
+    # At exit, `_of_thread` is collected before the finalizers of the program's globals run, which may still commit.
+    is_main = known.thread == threading.main_thread().ident
+    known.thread_lives = known.ref if is_main else weakref.ref(vars(_of_thread).setdefault("sign", Flow()))
     return known.ref
 
 
