@@ -10,7 +10,7 @@ use crate::wire::Update;
 const MOST_PAGES: usize = (64 << 20) / PAGE_SIZE;
 
 /// The node that has answered a request for database pages: the leader, or the follower on this host.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Source {
     Leader,
     OwnCopy,
@@ -91,6 +91,8 @@ pub struct Cache {
     /// record of page changes, and the lineage is that record's random id. A new id resets the cache, because the node may now have
     /// a different Raft log.
     lineages: [u64; 2],
+    /// Whether `state` has come from this host's follower, and the leader has not confirmed its checksum.
+    is_unconfirmed: bool,
     /// The cached pages, by their numbers. When the database shrinks, the pages beyond its new end are dropped. They could
     /// otherwise become stale unnoticed, because nodes would not report them as changed if the database grew again.
     pages: BTreeMap<u32, Entry>,
@@ -121,6 +123,7 @@ impl Cache {
                 self.lineages[source as usize] = now.lineage;
             }
             self.clear();
+            self.is_unconfirmed = source == Source::OwnCopy;
             self.state = State {
                 position: now,
                 last_change: update.last_change,
@@ -128,10 +131,15 @@ impl Cache {
             };
             return self.state;
         }
+        if source == Source::Leader && is_same_state {
+            self.is_unconfirmed = false;
+        } else if source == Source::Leader && self.is_unconfirmed {
+            self.drop_unconfirmed(asked, update);
+        }
         if now.index <= known.position.index {
             return known;
         }
-        self.state.position = now;
+        (self.state.position, self.is_unconfirmed) = (now, source == Source::OwnCopy);
         if update.last_change <= known.position.index {
             return self.state;
         }
@@ -152,6 +160,27 @@ impl Cache {
         self.state
     }
 
+    /// Drops the pages that a writer could read in the state of the leader's `update`, but for which only the follower vouches.
+    /// The leader has compared just the state `asked`. While its answer was on the way, another thread may have brought in an entry
+    /// that the follower has applied wrongly, also to other pages than the leader lists.
+    fn drop_unconfirmed(&mut self, asked: &State, update: &Update<'_>) {
+        let is_compared = asked.epoch == self.state.epoch && update.earlier_checksum != 0;
+        let Some(changed) = update.changed.filter(|_| is_compared) else {
+            return self.clear();
+        };
+        if self.state.last_change <= asked.position.index {
+            return;
+        }
+        let between = asked.position.index + 1..=update.position.index;
+        self.pages.retain(|_, entry| !between.contains(&entry.since));
+        // The follower may also have missed a change.
+        for number in changed.iter().map(|word| u64::from_le_bytes(*word) as u32) {
+            if (self.pages.get(&number)).is_some_and(|entry| entry.since <= update.position.index) {
+                self.pages.remove(&number);
+            }
+        }
+    }
+
     /// Updates the cache after this process has committed `pages` on top of the database state `base`. `size` is the database's
     /// new page count. Returns the database state right after the commit.
     pub fn learn_own(
@@ -168,6 +197,7 @@ impl Cache {
             return self.learn(base, Source::Leader, update).back_at(update);
         }
         (self.state.position, self.state.last_change) = (update.position, update.last_change);
+        self.is_unconfirmed = false;
         for (at, (number, page)) in pages.iter().enumerate() {
             self.replace(*number, page.in_memory().filter(|_| at < tunable(MOST_PAGES / 4)));
         }

@@ -93,7 +93,8 @@ impl<Database: Shared> Snapshot<Database> {
             state = database.cache().learn(&known, source, update);
             let numbers = update.pending.0.iter().map(|word| u64::from_le_bytes(*word) as u32);
             pending = numbers.zip(update.pending.1.iter().copied()).collect();
-            if !pending.is_empty() {
+            // The cache may be ahead of a grant, by entries that only this host's follower vouches for.
+            if lock_wait.is_some() {
                 state = state.back_at(update);
             }
         };
@@ -362,3 +363,6 @@ fn allowance(pages: usize) -> Duration {
     let bytes = (pages * PAGE_SIZE) as u64;
     Duration::from_millis(bytes / (4 << 10)) + Duration::from_secs((bytes / (64 << 10)).min(600))
 }
+
+#[cfg(test)]
+mod tests;
