@@ -1,5 +1,5 @@
 //! Decides whether a path that the application opens is a marker file, which names a replicated database. Refuses markers that
-//! were deleted, moved or copied by mistake.
+//! were deleted, replaced, moved or copied by mistake.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -42,7 +42,13 @@ pub(crate) fn look_up(path: &Path, uri: &[(String, String)], opener: &dyn Opener
         Some(content) => content
             .map_err(Error::invalid)
             .and_then(|it| accept(path, it, uri, opener)),
+        // These keys name a replicated database by themselves.
+        None if uri.iter().any(|(key, _)| key == "address" || key == "cluster") => return None,
+        None if marker::trace(path).symlink_metadata().is_ok() => {
+            (size == 0 || opener.read_start(1).is_some()).then(|| Err(lost(path, size)))?
+        }
         None if !was_marker(path) => return None,
+        // The folder has allowed no trace, or was emptied.
         None if size == 0 => Err(Error::invalid(
             "it was deleted or emptied after this process had opened it, and SQLite would now create a local database. Its data \
              is still in the cluster: write the marker again. To empty a database, drop its tables",
@@ -59,6 +65,24 @@ pub(crate) fn look_up(path: &Path, uri: &[(String, String)], opener: &dyn Opener
         }
     };
     Some(settings.map_err(|error| error.at(format!("the marker {}", path.display()))))
+}
+
+/// Returns the error for a path that has a marker's trace, and `size` bytes that are no marker.
+fn lost(path: &Path, size: u64) -> Error {
+    let (fate, remedy) = match size {
+        0 => (
+            "deleted or emptied, and SQLite would now create a local database",
+            "write the marker again. To empty a database, drop its tables",
+        ),
+        _ => (
+            "replaced by a local file, which is not replicated",
+            "move that file away, and write the marker again",
+        ),
+    };
+    Error::invalid(format!(
+        "it was {fate}. Its data is still in the cluster. What to do: {remedy}. To use a local file at this path, delete {}",
+        marker::trace(path).display()
+    ))
 }
 
 /// Returns true if `path` was a marker file (a text file that names a replicated database) when this process last opened it.
@@ -116,6 +140,7 @@ fn accept(path: &Path, content: Content, uri: &[(String, String)], opener: &dyn 
             warning: warnings.join("\n"),
         };
         remember(path, Some(opened));
+        marker::leave_trace(path);
     }
     Ok(settings)
 }

@@ -171,7 +171,7 @@ def test_the_pragmas_of_frameworks_are_accepted(path, db):
     db.executescript("PRAGMA synchronous = NORMAL; PRAGMA mmap_size = 1000000; PRAGMA wal_checkpoint(TRUNCATE); PRAGMA optimize")
     fill(db, 3)
     assert one(connect(path), "SELECT count(*) FROM t") == 3
-    assert [file.name for file in path.parent.iterdir()] == ["app.db"]
+    assert {file.name for file in path.parent.iterdir()} == {"app.db", ".app.db.dqlitepy"}
 
 
 def test_ordinary_files_work_as_before_and_backups_go_both_ways(path, db, tmp_path):
@@ -262,7 +262,8 @@ def test_a_wrong_marker_fails_with_its_cause(tmp_path, text, cause):
     with pytest.raises(sqlite3.OperationalError, match="unable to open"):
         db.execute("CREATE TABLE t(a)")
     assert cause in one(db, "PRAGMA dqlitepy_error")
-    assert [(file.name, file.read_text()) for file in tmp_path.iterdir()] == [("app.db", "dqlitepy marker " + text)]
+    files = [file for file in tmp_path.iterdir() if file.name != ".app.db.dqlitepy"]
+    assert [(file.name, file.read_text()) for file in files] == [("app.db", "dqlitepy marker " + text)]
 
 
 def test_wrong_uris_and_conflicting_settings_fail(path, db, node, tmp_path):

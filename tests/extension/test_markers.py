@@ -9,10 +9,12 @@ from contextlib import closing
 
 import pytest
 import support
+from libdqlitepy import sqlite3 as ours
 
 from .hosts import Host, connect, marker, one
 
 TABLE = "CREATE TABLE t AS SELECT 7 AS a"
+TRACE = ".app.db.dqlitepy"
 TEXT = "dqlitepy marker 1\n# a comment\ndatabase = {name}\naddress = {address}\ndir = {dir}\nend\n"
 
 
@@ -56,7 +58,7 @@ def test_a_marker_works_as_editors_save_it(path, node, save):
     db = connect(path)
     db.execute("UPDATE t SET a = a + 1")
     assert one(db, "SELECT a FROM t") == 8
-    assert [file.name for file in path.parent.iterdir()] == ["app.db"]
+    assert {file.name for file in path.parent.iterdir()} == {"app.db", TRACE}
 
 
 @pytest.mark.parametrize(
@@ -113,10 +115,25 @@ def test_a_removed_marker_does_not_become_a_local_file(path, remove):
     with closing(connect(path)) as db:
         db.execute(TABLE)
     remove(path)
-    assert "deleted or emptied" in refusal(path)
+    assert TRACE in refusal(path)
+    path.with_name(TRACE).unlink()
+    assert "deleted or emptied after this process had opened it" in refusal(path)
     assert not any(file.read_bytes() for file in path.parent.iterdir())
     path.write_text(text)
     assert one(connect(path), "SELECT a FROM t") == 7
+
+
+def test_the_next_process_opens_no_local_file_in_the_place_of_a_marker(path, node):
+    connect(path).executescript(f"{TABLE}; VACUUM INTO '{path}.plain'")
+    path.unlink()
+    with Host(path) as host:
+        assert "deleted or emptied" in host.sql("PRAGMA dqlitepy_error")[0][0] and not path.exists()
+        path.with_suffix(".db.plain").replace(path)
+        host.send("result = one(connect(path), 'PRAGMA dqlitepy_error')")
+        assert "replaced by a local file" in host.receive()
+    path.unlink()
+    # Keys name the database without a marker.
+    assert one(ours.connect(f"file:{path}?database={path.parent.name}", **node), "SELECT a FROM t") == 7
 
 
 def test_a_forked_child_knows_the_markers_of_its_parent(tmp_path):
@@ -130,10 +147,12 @@ result = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
         assert parent.receive() == 1
 
 
-def test_a_backup_in_the_place_of_the_marker_is_a_plain_file(path):
+def test_a_backup_in_the_place_of_the_marker_is_a_plain_file_once_the_trace_is_deleted(path):
     with closing(connect(path)) as db:
         db.executescript(f"{TABLE}; VACUUM INTO '{path}.plain'")
     path.with_suffix(".db.plain").replace(path)
+    assert f"delete {path.with_name(TRACE)}" in refusal(path)
+    path.with_name(TRACE).unlink()
     with closing(connect(path)) as db:
         assert db.execute("PRAGMA dqlitepy_database").fetchall() == [] and one(db, "SELECT a FROM t") == 7
     path.unlink()

@@ -58,7 +58,7 @@ def test_a_stacked_vfs_leaves_no_journal_on_the_disk(path, db):
     stacked = Stacked()
     with closing(apsw.Connection(str(path), vfs=stacked.name)) as above:
         above.execute("PRAGMA cache_size = 1; BEGIN; INSERT INTO t VALUES (zeroblob(100000))")
-        assert [file.name for file in path.parent.iterdir()] == ["app.db"]
+        assert {file.name for file in path.parent.iterdir()} == {"app.db", ".app.db.dqlitepy"}
         above.execute("COMMIT")
     assert one(db, "SELECT length(a) FROM t") == 100000
 

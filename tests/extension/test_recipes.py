@@ -126,14 +126,15 @@ def cluster(tmp_path_factory):
 
 @pytest.fixture
 def run_on_marker(installed, tmp_path):
-    """Runs a command in a folder that has only the marker app.db, and checks that the folder stays like that."""
+    """Runs a command in a folder that has only the marker app.db, and checks that it adds only the marker's trace."""
     folder = tmp_path / "program"
     folder.mkdir()
 
     def run_on_marker(command, **settings):
         before = marker(folder / "app.db", database=tmp_path.name, **settings).read_bytes()
         printed = run(command, folder, **installed)
-        assert {file.name: file.read_bytes() for file in folder.iterdir()} == {"app.db": before}
+        files = [file for file in folder.iterdir() if file.name != ".app.db.dqlitepy"]
+        assert {file.name: file.read_bytes() for file in files} == {"app.db": before}
         return printed
 
     return run_on_marker

@@ -66,7 +66,7 @@ def test_relative_paths_keep_their_meaning(path: Path, directory: str, written: 
     (path.parent / "site").mkdir()
     succeed("marker", "site/app.db", "--address", "127.0.0.1:9001", "--dir", directory)
     assert f"\ndir = {written.format(path.parent)}\n" in Path("site/app.db").read_text()
-    assert sorted(map(str, Path().rglob("*"))) == ["site", "site/app.db"]
+    assert sorted(map(str, Path().rglob("*"))) == ["site", "site/.app.db.dqlitepy", "site/app.db"]
 
 
 def test_the_extension_and_the_shell_open_a_marker(path: Path) -> None:
@@ -200,12 +200,12 @@ def test_convert_starts_the_node_and_can_be_undone(path: Path, mode: str) -> Non
     path.chmod(0o640)
     said = succeed("convert", path, "--address", free_address(), "--dir", "data")
     kept = [f"{path.name}.original", *[f"{path.name}.original-wal"] * (mode == "wal")]
-    assert sorted(file.name for file in Path().iterdir()) == ["data", path.name, *kept]
+    assert sorted(file.name for file in Path().iterdir()) == [f".{path.name}.dqlitepy", "data", path.name, *kept]
     assert path.stat().st_mode & 0o777 == 0o640
     assert rows("extension", path, "INSERT INTO t VALUES (8)", "SELECT a FROM t") == [(7,), (8,)]
     refuse("marker already", "convert", path, "--cluster", "127.0.0.1:1")
     subprocess.run(["sh", "-ec", said[said.index("  mv ") :]], check=True)
-    assert rows("plain", path, "SELECT a FROM t") == [(7,)]
+    assert rows("plain", path, "SELECT a FROM t") == rows("extension", path, "SELECT a FROM t") == [(7,)]
 
 
 def test_convert_leaves_the_data_on_the_other_hosts_of_a_new_cluster(path: Path) -> None:

@@ -282,7 +282,7 @@ def test_all_interfaces_share_a_directory(process, keys, tmp_path, order):
     for number, way in enumerate(ways[::order]):
         worker(f"c = {way}; {write(number)}; c.close()")
     assert process()(ROWS) == list(range(len(ways)))
-    assert sorted(os.listdir()) == [keys["dir"], "marker"]
+    assert sorted(os.listdir()) == [".marker.dqlitepy", keys["dir"], "marker"]
     for wrong, message in (("'marker', dir='b'", "cannot change dir"), ("'marker', dri='b'", "dri"), ("'b'", "not a marker")):
         with pytest.raises(Raised, match=message):
             worker(f"db.open({wrong})")

@@ -1,6 +1,8 @@
 //! Parses a marker: a text file that stands in for a SQLite file and names a replicated database.
 
+use std::ffi::OsStr;
 use std::fs;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 
 /// The start of the first line of a marker file (a text file that names a replicated database). The format version
@@ -45,6 +47,23 @@ impl Content {
     pub fn dir(&self, path: &Path) -> Option<PathBuf> {
         Some(path.parent()?.join(self.get("dir")?).components().collect())
     }
+}
+
+/// Returns the path of the marker's *trace*: a hidden file beside it, which shows that `path` must not become a local database.
+pub fn trace(path: &Path) -> PathBuf {
+    let parts = [
+        OsStr::new("."),
+        path.file_name().unwrap_or_default(),
+        OsStr::new(".dqlitepy"),
+    ];
+    path.with_file_name(parts.join(OsStr::new("")))
+}
+
+/// Creates the trace of the marker at `path`, unless it exists. A marker also works in a folder that allows no new file.
+pub fn leave_trace(path: &Path) {
+    const TEXT: &str =
+        "While this file exists, dqlitepy opens no local database in the place of the marker of the same name.\n";
+    let _ = fs::File::create_new(trace(path)).and_then(|mut file| file.write_all(TEXT.as_bytes()));
 }
 
 /// Returns true if a file of this size can be a marker file (a text file that names a replicated database) but not a SQLite

@@ -11,6 +11,7 @@ use dqlitepy::{Node, RestoreMode, Role};
 use dqlitepy_base::failure::{Failure, Result, file_failed};
 use dqlitepy_base::report;
 use dqlitepy_base::terminal::{self, Bar, Running, Unit};
+use dqlitepy_common::marker::{leave_trace, trace};
 use dqlitepy_connect::{self as connect, Connect, Marker, text_rows};
 use dqlitepy_folder::{refuse_others, with_suffix};
 use tempfile::NamedTempFile;
@@ -60,6 +61,7 @@ pub(crate) fn convert(options: &MarkerOptions) -> Result<i32> {
             marker.database()
         ))
     })?;
+    leave_trace(&path);
     marker.sync_folder()?;
     for part in ["-wal", "-journal", "-shm"].map(|suffix| with_suffix(&path, suffix)) {
         if part.exists() {
@@ -227,5 +229,6 @@ fn explain(marker: &Marker, original: &Path) -> Result<()> {
             report::line(&format!("  mv {} {}", quoted(&kept), quoted(&part)))?;
         }
     }
+    report::line(&format!("  rm -f {}", quoted(&trace(&marker.path))))?;
     Ok(())
 }

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use dqlitepy_base::failure::{Failure, Result, file_failed};
 use dqlitepy_base::report;
+use dqlitepy_common::marker::leave_trace;
 use dqlitepy_folder::with_suffix;
 
 use super::options::MarkerOptions;
@@ -32,6 +33,7 @@ pub(crate) fn create(options: &MarkerOptions) -> Result<i32> {
     marker.claim_database(draft.path())?;
     let placed = draft.persist_noclobber(&marker.path);
     placed.map_err(|error| file_failed(file)(error.error))?;
+    leave_trace(&marker.path);
     marker.sync_folder()?;
     report::line(&format!(
         "{} is a marker of the database {}",
