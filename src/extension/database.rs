@@ -94,6 +94,10 @@ impl Database {
         Ok(database)
     }
 
+    pub(super) fn is_any_used() -> bool {
+        OPEN.get().lock().iter().any(|known| Arc::strong_count(known) > 1)
+    }
+
     fn new(settings: Settings) -> Result<Self> {
         let (reads, timeout) = (Reads::default(), Timeout::new(&limits::NODE_CALL));
         reads.set(settings.read_mode, false);

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use super::auto_vacuum::AutoVacuum;
 use super::database::{Database, Snapshot};
 use super::host::{Host, Intent, Place};
 use super::locking::Locking;
@@ -72,6 +73,7 @@ pub(crate) struct File {
     /// The file change counter in the header that SQLite reads. Changing it makes SQLite drop its page cache.
     counter: u32,
     cookie: Cookie,
+    auto_vacuum: AutoVacuum,
     /// The database version that SQLite's page cache holds, or None if that cache must be invalidated.
     cached: Option<State>,
     /// Whether this file is the destination of a VACUUM INTO. None until the first lock.
@@ -96,10 +98,16 @@ impl File {
             size: 1,
             counter: 0,
             cookie: Cookie::default(),
+            auto_vacuum: AutoVacuum::default(),
             cached: None,
             is_vacuum_target: None,
             feigns_lock: false,
         })
+    }
+
+    /// Returns true if a connection of this process has a replicated database open.
+    pub(crate) fn is_any_open() -> bool {
+        Database::is_any_used()
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -117,6 +125,16 @@ impl File {
 
     pub(crate) fn size(&self) -> u64 {
         u64::from(self.size) * PAGE_SIZE as u64
+    }
+
+    /// Takes the value of `PRAGMA auto_vacuum`. Returns true if the host has to read page 1 again before it runs that PRAGMA.
+    pub(crate) fn set_auto_vacuum(&mut self, value: &str, host: &dyn Host) -> bool {
+        let is_locked = self.level > Level::None;
+        let is_outdated = self.auto_vacuum.ask_for(value, is_locked, host);
+        if is_outdated {
+            self.cached = None;
+        }
+        is_outdated && !is_locked
     }
 
     pub(crate) fn lock(&mut self, level: Level, host: &dyn Host) -> Result<()> {
@@ -179,6 +197,7 @@ impl File {
             let read = &mut |number, page: &mut Page| snapshot.read(database, number, 0, page);
             self.cookie
                 .follow(state, Field::SchemaVersion.get(&first), size, read)?;
+            self.auto_vacuum.follow(&first);
             // The host has the next value already if its last commit failed.
             self.counter = self.counter.wrapping_add(2);
             // VACUUM INTO accepts only a file without bytes.
@@ -277,6 +296,9 @@ impl File {
         self.read_stored(number, offset, into)?;
         if number == 1 && offset < HEADER_SIZE {
             pages::show_as_file(into, offset, self.counter, self.stored_size, self.cookie.shown());
+            if let Ok(first) = into.try_into() {
+                self.auto_vacuum.show(first);
+            }
         }
         Ok(true)
     }
@@ -447,6 +469,9 @@ impl File {
         let (snapshot, database) = (self.snapshot.as_mut().ok_or_else(unlocked)?, &self.database);
         let is_placed = (self.feigns_lock && pages.is_empty()) || snapshot.commit(database, &pages, size)?;
 
+        if !pages.is_empty() {
+            self.auto_vacuum.note_written();
+        }
         self.counter = sealed.counter;
         self.cached = (is_placed && !sealed.says_wal).then_some(snapshot.state);
         (self.stored_size, self.size) = (size, size);

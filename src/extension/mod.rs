@@ -2,6 +2,7 @@
 //! (docs/using/extension.md). `ffi::extension` builds the VFS on this module.
 
 mod access;
+mod auto_vacuum;
 mod database;
 mod file;
 mod guessed_locks;

@@ -116,6 +116,7 @@ pub(crate) struct Settings {
 impl Settings {
     /// `path` is absolute. `is_bare` tells whether the caller has written it without a folder.
     pub(crate) fn of_uri(path: &Path, is_bare: bool, pairs: &[(String, String)], opener: &dyn Opener) -> Result<Self> {
+        refuse_shared_cache(pairs)?;
         let mut ours = pairs.to_vec();
         ours.retain(|(key, _)| !is_for_others(key));
         let mut settings = Self::new(path, &ours).map_err(|error| error.at("the URI"))?;
@@ -268,8 +269,8 @@ pub(super) fn is_for_others(key: &str) -> bool {
 /// Adds the settings of a URI to those of its marker. Unknown parameters are left to SQLite and the driver, as for any file.
 fn merge(path: &Path, marker: &[(String, String)], uri: &[(String, String)]) -> Result<Vec<(String, String)>> {
     refuse_keys_of_open(uri)?;
+    refuse_shared_cache(uri)?;
     let mut merged = marker.to_vec();
-    let shares_cache = uri.iter().any(|(key, value)| key == "cache" && value == "shared");
     let is_setting = |key: &str| Settings::keys().any(|known| known == key);
     let is_switch = |key: &str| {
         matches!(key, "alias" | "require_tls")
@@ -292,17 +293,23 @@ fn merge(path: &Path, marker: &[(String, String)], uri: &[(String, String)]) -> 
             Some((_, known)) if key == "require_tls" && switch(known) == Some(true) => {
                 return Err(Error::invalid("the URI cannot switch off the marker's require_tls"));
             }
-            _ if key == "fence" && shares_cache => {
-                return Err(Error::invalid(
-                    "with cache=shared, all connections would have the fence of the first one: remove it from the URI",
-                ));
-            }
             Some((_, known)) if key == "fence" => *known = format!("{},{value}", known.trim_end_matches(',')),
             Some((_, known)) => known.clone_from(value),
             None => merged.push((key.clone(), value.clone())),
         }
     }
     Ok(merged)
+}
+
+/// SQLite would not show a later connection's URI to the extension. `dqlitepy run` does not pass this parameter on.
+fn refuse_shared_cache(uri: &[(String, String)]) -> Result<()> {
+    if uri.iter().any(|(key, value)| key == "cache" && value == "shared") {
+        return Err(Error::invalid(
+            "with cache=shared, later connections to this path would get the first one's keys, and lose their own, such as a \
+             fence. What to do: leave it out",
+        ));
+    }
+    Ok(())
 }
 
 fn refuse_keys_of_open(pairs: &[(String, String)]) -> Result<()> {

@@ -52,11 +52,6 @@ impl Settings {
         if let Some((key, _)) = keys.iter().find(|(key, _)| !is_known(key)) {
             return Err(unknown(key, Self::keys()));
         }
-        if keys.iter().any(|(key, value)| key == "cache" && value == "shared") {
-            return Err(Error::invalid(
-                "with cache=shared, later connections to this path would get the first one's keys: leave it out",
-            ));
-        }
         let mut settings = Self::of_marker_or_keys(path, is_bare, keys, opener)?;
         settings.cluster.check_bootstrap()?;
         // A node enforces the rule itself, and its settings must equal those of the process's other connections.

@@ -1,5 +1,7 @@
 """The fence of a lease in the extension, and the settings that a URI adds to a marker."""
 
+import _sqlite3
+import ctypes
 import os
 import signal
 import sqlite3
@@ -57,9 +59,23 @@ def test_no_setting_beside_a_marker_is_ignored(tmp_path):
             assert refusal(f"file:{path}?{key}=x:y:z")
         for query in ("fence=", "fence=a/2/1&fence=b/2/1"):
             assert "exactly one value" in refusal(f"file:{path}?{query}")
-        assert "cache=shared" in refusal(f"file:{path}?fence=a/2/1&cache=shared")
+        for name in (f"{path}?fence=a/2/1&", f"{path}?", f"b.db?cluster={node.address}&"):
+            assert "cache=shared" in refusal(f"file:{name}cache=shared")
     with support.before_timer(60):
         assert refusal(f"file:{path}?timeout_ms=50")
+
+
+def test_a_cache_that_is_shared_without_a_uri_drops_no_fence(path):
+    host = ctypes.CDLL(getattr(_sqlite3, "__file__", None))
+    if not hasattr(host, "sqlite3_enable_shared_cache"):
+        pytest.skip("this Python hides its SQLite")
+    host.sqlite3_enable_shared_cache(1)
+    try:
+        with closing(connect(path)) as first:
+            assert "SQLITE_OPEN_SHAREDCACHE" in refusal(f"file:{path}?fence=a/2/1")
+            first.execute("CREATE TABLE refused(a)")
+    finally:
+        host.sqlite3_enable_shared_cache(0)
 
 
 def test_a_local_file_refuses_a_fence(tmp_path):

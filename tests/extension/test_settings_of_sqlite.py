@@ -119,6 +119,46 @@ def test_another_page_size_has_no_effect(path, size):
     assert (one(db, "PRAGMA page_size"), one(connect(path), "SELECT length(a) FROM t")) == (4096, 20000)
 
 
+AUTO_VACUUM_SCRIPTS = [
+    "PRAGMA {s}.auto_vacuum = FULL",
+    "PRAGMA {s}.auto_vacuum = 'Incremental'",
+    "PRAGMA {s}.auto_vacuum = 7",
+    # diskcache reads first.
+    "SELECT * FROM {s}.sqlite_master; PRAGMA {s}.auto_vacuum; PRAGMA {s}.auto_vacuum = 1",
+    "SELECT * FROM {s}.sqlite_master; PRAGMA {s}.auto_vacuum = 0; PRAGMA {s}.auto_vacuum = 2; PRAGMA {s}.auto_vacuum = 1",
+    "PRAGMA {s}.auto_vacuum = 1; PRAGMA {s}.auto_vacuum = 0",
+    "SELECT * FROM {s}.sqlite_master; BEGIN; PRAGMA {s}.auto_vacuum = 1; CREATE TABLE {s}.u(a); COMMIT",
+    "BEGIN; PRAGMA {s}.auto_vacuum = 2; CREATE TABLE {s}.u(a); ROLLBACK; CREATE TABLE {s}.v(a)",
+    "BEGIN; SELECT * FROM {s}.sqlite_master; PRAGMA {s}.auto_vacuum = 1; COMMIT; CREATE TABLE {s}.u(a)",
+    "PRAGMA {s}.user_version = 1; PRAGMA {s}.auto_vacuum = 1",
+    "CREATE TABLE {s}.u(a); DROP TABLE {s}.u; VACUUM {s}; PRAGMA {s}.auto_vacuum = 1",
+]
+
+
+@pytest.mark.parametrize("schema", ["main", pytest.param("shared", marks=pytest.mark.long)])
+def test_auto_vacuum_applies_to_a_new_database(node, tmp_path, schema):
+    def outcome(path, script):
+        with closing(connect(path) if schema == "main" else attach(path, ":memory:")) as db, closing(connect(path)) as other:
+            db.executescript(f"PRAGMA {schema}.synchronous = OFF; {script.format(s=schema)}")
+            seen = one(db, f"PRAGMA {schema}.auto_vacuum")
+            other.executescript("PRAGMA synchronous = OFF; CREATE TABLE t AS SELECT zeroblob(40000)")
+            db.executescript(f"CREATE TABLE {schema}.last(a); DELETE FROM t")
+            return [seen, *(one(other, f"PRAGMA {it}") for it in ("page_count", "auto_vacuum", "integrity_check"))]
+
+    for number, script in enumerate(AUTO_VACUUM_SCRIPTS):
+        path = marker(tmp_path / f"{tmp_path.name}-{number}.db", **node)
+        assert outcome(path, script) == outcome(tmp_path / f"plain{number}.db", script), script
+
+
+def test_auto_vacuum_yields_to_the_tables_of_another_connection(path):
+    late = connect(path)
+    late.execute("SELECT * FROM sqlite_master")
+    late.executescript("BEGIN; PRAGMA auto_vacuum = FULL; ROLLBACK")
+    connect(path).execute("CREATE TABLE t AS SELECT zeroblob(40000)")
+    late.executescript("PRAGMA auto_vacuum = FULL; DELETE FROM t")
+    assert (one(late, "PRAGMA auto_vacuum"), one(late, "PRAGMA integrity_check")) == (0, "ok")
+
+
 @pytest.mark.parametrize("read_mode", ["linearizable", "bounded:1000"])
 def test_statements_that_only_read_the_database_do_not_need_its_write_lock(db, node, tmp_path, read_mode):
     name = one(db, "PRAGMA dqlitepy_database")

@@ -1,11 +1,13 @@
 //! Implements the `Host` trait by querying the application's SQLite connection through its C API.
 
 use std::cell::Cell;
-use std::ffi::{c_int, c_void};
+use std::ffi::{CStr, CString, c_int, c_void};
 use std::path::Path;
 use std::ptr;
 use std::sync::Arc;
 use std::time::Duration;
+
+use dqlitepy_common::sql::quoted_identifier;
 
 use super::host::{Api, RawFile, code, text};
 use super::names::path_of;
@@ -122,20 +124,45 @@ impl Connection {
     /// intercept PRAGMA locking_mode, because the file is an attached database or is wrapped by another VFS. The check runs a
     /// query, which may re-enter the file's xFileControl method.
     pub(super) fn is_exclusive(&self) -> bool {
-        let Some(handle) = self.handle().filter(|_| self.place() != Place::Main) else {
-            return false;
-        };
-        let (sql, mut statement) = (c"PRAGMA locking_mode".as_ptr(), ptr::null_mut());
-        // SAFETY: the connection is open. This statement reads no schema and opens no transaction, so it may run inside another
-        // one. A failed prepare leaves NULL, which may be finalized.
-        unsafe {
-            let api = self.api;
-            let is_exclusive = api.prepare_v2(handle, sql, -1, &raw mut statement, ptr::null_mut()) == code::OK
-                && api.step(statement) == code::ROW
-                && text(api.column_text(statement, 0)) == Some(c"exclusive");
-            api.finalize(statement);
-            is_exclusive
+        // This statement reads no schema and opens no transaction, so it may run inside another one.
+        self.place() != Place::Main
+            && (self.rows(c"PRAGMA locking_mode").first()).is_some_and(|[mode]| mode.as_c_str() == c"exclusive")
+    }
+
+    /// Makes SQLite read the header of the database at `path` again. Call it only while SQLite prepares a PRAGMA. It calls the
+    /// file's methods. After a failure, SQLite reads the header in its next transaction.
+    pub(super) fn read_header(&self, path: &Path) {
+        for [_, name, file] in self.rows(c"PRAGMA database_list") {
+            let sql = format!("PRAGMA {}.schema_version", quoted_identifier(&name.to_string_lossy()));
+            if path_of(&file) == path
+                && let Ok(sql) = CString::new(sql)
+            {
+                self.rows::<0>(&sql);
+            }
         }
+    }
+
+    /// Runs a statement, and returns the first columns of its rows, up to an error.
+    fn rows<const COLUMNS: usize>(&self, sql: &CStr) -> Vec<[CString; COLUMNS]> {
+        let (api, mut statement, mut rows) = (self.api, ptr::null_mut(), Vec::new());
+        let Some(handle) = self.handle() else {
+            return rows;
+        };
+        // SAFETY: the connection is open, and each text is copied before the next step. A failed prepare leaves NULL, which may be
+        // finalized.
+        unsafe {
+            let is_prepared = api.prepare_v2(handle, sql.as_ptr(), -1, &raw mut statement, ptr::null_mut()) == code::OK;
+            while is_prepared && api.step(statement) == code::ROW {
+                let column = |at: usize| {
+                    text(api.column_text(statement, at as c_int))
+                        .unwrap_or_default()
+                        .to_owned()
+                };
+                rows.push(std::array::from_fn(column));
+            }
+            api.finalize(statement);
+        }
+        rows
     }
 }
 

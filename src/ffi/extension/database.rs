@@ -63,6 +63,7 @@ impl Database {
             is_writing: false,
             answer: String::new(),
             local,
+            opener: None,
             file,
             connection,
             names,
@@ -200,7 +201,8 @@ unsafe extern "C" fn lock(file: *mut RawFile, wanted: c_int) -> c_int {
             "locking_mode=EXCLUSIVE would hide the commits of other connections: name the plain database that needs it, as in \
              PRAGMA main.locking_mode=EXCLUSIVE, after PRAGMA locking_mode=NORMAL",
         )),
-        Level::Write => caught(|| inner.check_stack()),
+        Level::Read => inner.check_opener(),
+        Level::Write => inner.check_opener().and_then(|()| caught(|| inner.check_stack())),
         _ => Ok(()),
     };
     let code = inner.call(code::IOERR_LOCK, |file, host| {
@@ -245,7 +247,9 @@ unsafe extern "C" fn control(file: *mut RawFile, operation: c_int, argument: *mu
         PDB => {
             inner.connection.handle = argument.cast_const().cast();
             inner.interrupt_flag = inner.connection.interrupt_flag();
-            if let Some(opening) = inner.local.take().filter(|_| inner.connection.runs_vacuum()) {
+            let is_first = inner.opener.is_none();
+            inner.opener = inner.opener.or(inner.connection.address());
+            if let Some(opening) = inner.local.filter(|_| is_first && inner.connection.runs_vacuum()) {
                 // SAFETY: the borrow has ended.
                 unsafe { become_ordinary(file, &opening) };
             }
@@ -278,6 +282,18 @@ unsafe extern "C" fn control(file: *mut RawFile, operation: c_int, argument: *mu
                         .map_or_else(Error::message, |is_open| if *is_open { "1" } else { "0" }),
                 );
                 return answer.map_or(code::ERROR, |_| code::OK);
+            }
+            if let (Some(name), Some(value), Ok(file)) = (&name, &value, &mut inner.file)
+                && name.eq_ignore_ascii_case("auto_vacuum")
+                && inner.generation == fork::generation()
+            {
+                let connection = inner.connection;
+                if file.set_auto_vacuum(value, &connection) {
+                    // The borrow of the state ends here, because the read calls the file's methods.
+                    let path = inner.names.path().to_owned();
+                    connection.read_header(&path);
+                }
+                return code::NOTFOUND;
             }
             match inner.pragma(&name.unwrap_or_default(), value.as_deref()) {
                 Answer::Pass => return code::NOTFOUND,

@@ -62,6 +62,11 @@ impl Names {
         &self.path
     }
 
+    /// Returns true for a database of `dqlitepy run`.
+    pub(super) fn is_placeholder(&self) -> bool {
+        self.is_placeholder
+    }
+
     /// Returns true if this database's journal cannot be told apart from the journal of an ordinary SQLite database at the same
     /// path. The two journal names have the same text and differ only in their pointers. That difference is lost if a VFS above
     /// ours copies the names. Call this method after SQLite has taken its first read lock. Only then is it known whether names

@@ -49,6 +49,8 @@ pub(super) struct Inner {
     pub(super) answer: String,
     /// Set if the strict VFS has refused a local file.
     pub(super) local: Option<Opening>,
+    /// The address of the connection that has opened the file.
+    pub(super) opener: Option<usize>,
     pub(super) pragmas: Pragmas,
     /// Whether SQLite's xFileControl calls reach this file. SQLite makes some while opening a file, but a VFS that wraps ours may
     /// not forward them.
@@ -158,6 +160,19 @@ impl Inner {
         Ok(())
     }
 
+    /// Fails if another connection than the opener uses the file. A program can share SQLite's cache without `cache=shared`, by a
+    /// flag that xOpen does not get. Under `dqlitepy run` the file behaves as a local one does, so it may be shared.
+    pub(super) fn check_opener(&self) -> Result<()> {
+        if self.opener == self.connection.address() || self.names.is_placeholder() {
+            return Ok(());
+        }
+        Err(Error::sql(
+            code::CANTOPEN,
+            "this connection shares SQLite's cache with an earlier one, so it would get that one's keys, and lose its own, such \
+             as a fence. What to do: open it without SQLITE_OPEN_SHAREDCACHE and sqlite3_enable_shared_cache",
+        ))
+    }
+
     pub(super) fn pragma(&mut self, name: &str, value: Option<&str>) -> Answer<'_> {
         if name.eq_ignore_ascii_case("dqlitepy_error") {
             return Answer::Text(&self.last_error);
@@ -179,6 +194,10 @@ impl Inner {
         }
         if name.eq_ignore_ascii_case("dqlitepy_is_writing") {
             return Answer::Text(if self.is_writing { "1" } else { "0" });
+        }
+        if name.eq_ignore_ascii_case("dqlitepy_takes_backup") {
+            let takes_backup = self.local.is_some() && File::is_any_open();
+            return Answer::Text(if takes_backup { "1" } else { "0" });
         }
         if name.eq_ignore_ascii_case("dqlitepy_database") {
             return Answer::Text(self.file.as_ref().map_or("", File::name));

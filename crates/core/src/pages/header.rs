@@ -17,8 +17,11 @@ pub enum Field {
     FreePages = 36,
     SchemaVersion = 40,
     SchemaFormat = 44,
+    /// 0 unless the database has `auto_vacuum`.
+    LargestRoot = 52,
     Encoding = 56,
     UserVersion = 60,
+    IncrementalVacuum = 64,
     ApplicationId = 68,
     /// The "version-valid-for" number. SQLite trusts `Size` only if this field equals `ChangeCounter`.
     ValidFor = 92,
