@@ -99,7 +99,10 @@ def test_only_the_listed_cases_differ(name, module, tmp_path):
 
 
 class Runner:
-    """A plugin of pytest. With an address, each :memory: database and each new file becomes a marker of a new database."""
+    """A plugin of pytest. With an address, each :memory: database and each new file becomes a marker of a new database.
+
+    The backups that beets makes before a migration get no marker, because no user would write one there.
+    """
 
     def __init__(self, address, module):
         self.folder, self.address, self.numbers = Path.cwd(), address, itertools.count()
@@ -111,7 +114,7 @@ class Runner:
     def connect(self, database, *arguments, **options):
         name = f"db{next(self.numbers)}"
         path = self.folder / name if database == ":memory:" else Path(database)
-        if self.address and not options.get("uri") and path.parent.is_dir():
+        if self.address and not options.get("uri") and path.parent.is_dir() and path.suffix != ".bak":
             if not path.exists() or not path.stat().st_size:
                 marker(path, database=name, address=self.address, dir=self.folder / "node")
             self.report["connections"] += path.stat().st_size % 512 != 0

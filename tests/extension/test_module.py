@@ -17,6 +17,8 @@ from libdqlitepy import sqlite3
 
 from .hosts import marker, one
 
+TRACE = ".app.db.dqlitepy"
+
 
 @pytest.fixture(autouse=True)
 def in_own_folder(tmp_path, monkeypatch):
@@ -78,7 +80,7 @@ def test_it_never_opens_a_local_file(connect, tmp_path, address):
         (":memory:", {"cluster": address}, "not replicated"),
     ]:
         with pytest.raises(sqlite3.Error, match=message):
-            connect(database, **keys)
+            connect(database, **keys).cursor()
     assert {it: it.read_bytes() for it in tmp_path.iterdir()} == before
 
 
@@ -92,7 +94,7 @@ def test_attach_opens_a_local_file_only_on_request(path, node, name, is_in_memor
     for database in ("local.db", "missing.db", "file:local.db?mode=ro"):
         with pytest.raises(sqlite3.OperationalError, match=message):
             db.execute("ATTACH ? AS other", [database])
-    assert set(os.listdir()) == {path.name, "local.db"}
+    assert set(os.listdir()) - {TRACE} == {path.name, "local.db"}
     db.execute("ATTACH 'file:local.db?vfs=unix' AS local")
     db.execute("ATTACH '' AS scratch")
     db.execute("ATTACH ? AS other", [str(marker(path.with_name(name), **node))])
@@ -110,7 +112,39 @@ def test_vacuum_into_writes_a_local_copy(path, is_in_memory):
         db.execute("VACUUM INTO 'missing/copy.db'")
     with closing(standard.connect("file:copy.db?vfs=unix", uri=True)) as copy:
         assert (one(copy, "SELECT length(a) FROM t"), one(copy, "PRAGMA integrity_check")) == (9000000, "ok")
-    assert set(os.listdir()) == {path.name, "copy.db"}
+    assert set(os.listdir()) - {TRACE} == {path.name, "copy.db"}
+
+
+def test_a_local_file_is_only_the_target_of_a_backup(path, tmp_path):
+    db, memory = sqlite3.connect(path), sqlite3.connect(":memory:")
+    db.execute("CREATE TABLE t AS SELECT 7")
+    with closing(sqlite3.connect("a copy?.db", timeout=1)) as target, target:
+        assert isinstance(target, sqlite3.Connection)
+        for use in (lambda it: it.execute("SELECT 1"), lambda it: setattr(it, "row_factory", None), memory.backup):
+            with pytest.raises(sqlite3.OperationalError, match=r"unable to open.*not a marker") as raised:
+                use(target)
+            assert raised.value.sqlite_errorcode == 14
+        assert set(os.listdir()) == {path.name, TRACE}
+        os.chdir("/")
+        db.backup(target, pages=1)
+        with pytest.raises(sqlite3.OperationalError, match="not a marker"):
+            target.cursor()
+    with pytest.raises(sqlite3.ProgrammingError, match="closed"):
+        db.backup(target)
+    with closing(standard.connect(tmp_path / "a copy?.db")) as copy:
+        assert (one(copy, "SELECT * FROM t"), copy.execute("PRAGMA dqlitepy_database").fetchall()) == (7, [])
+    for database, keys in [(tmp_path / "other.db", {"timeout_ms": 5}), (tmp_path, {}), (tmp_path / "missing/copy.db", {})]:
+        with pytest.raises(sqlite3.OperationalError, match="unable to open"):
+            sqlite3.connect(database, **keys)
+    path.unlink()
+    with pytest.raises(sqlite3.OperationalError, match="deleted or emptied"):
+        sqlite3.connect(path)
+
+
+def test_no_target_of_a_backup_opens_without_a_replicated_connection(address):
+    code = f"from libdqlitepy import sqlite3; sqlite3.connect('a.db', cluster='{address}').close(); sqlite3.connect('copy.db')"
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=120)
+    assert "copy.db is not a marker" in done.stderr and os.listdir() == []
 
 
 @pytest.mark.skipif(sys.version_info < (3, 11), reason="needs Python 3.11, for deserialize")
@@ -142,7 +176,7 @@ def test_wrong_keys_fail_at_once(path, address):
             sqlite3.connect(database, **keys)
     with pytest.raises(TypeError, match="once"):
         sqlite3.connect(path, 5, timeout=5)
-    assert os.listdir() == [path.name]
+    assert set(os.listdir()) - {TRACE} == {path.name}
 
 
 @pytest.mark.parametrize("waives", [None, False])

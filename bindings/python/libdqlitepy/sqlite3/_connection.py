@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sqlite3
 import sys
 from collections.abc import Callable, Iterable
@@ -13,6 +14,7 @@ from libdqlitepy._binding.causes import add_cause, ask, require_replicated
 from libdqlitepy._binding.extension import register_vfs
 from libdqlitepy._quoting import quoted_identifier
 from libdqlitepy.monitoring import _print_warnings
+from libdqlitepy.sqlite3._backup_target import BackupTarget
 from libdqlitepy.sqlite3._transactions import Transactions
 from libdqlitepy.sqlite3._uri import IN_MEMORY, Name, uri_of
 
@@ -102,6 +104,16 @@ class Connection(Transactions):
             super().rollback()
         self._settled_changes = self.total_changes
 
+    def backup(self, target: sqlite3.Connection, *, name: str = "main", **options: Any) -> None:
+        try:
+            if isinstance(target, BackupTarget):
+                target._fill(self, name, options)
+            else:
+                super().backup(target, name=name, **options)
+        except OperationalError as error:
+            add_cause(error, self)
+            raise
+
     if sys.version_info >= (3, 11):
 
         def deserialize(self, data: Any, /, *, name: str = "main") -> None:
@@ -129,6 +141,10 @@ class Connection(Transactions):
         return False
 
 
+class _BackupTarget(BackupTarget, Connection):
+    """Has the type that connect() promises."""
+
+
 @overload
 def connect(database: Name, *arguments: Any, factory: Callable[..., AnyConnection], **keys: Any) -> AnyConnection: ...
 @overload
@@ -139,9 +155,22 @@ def connect(database: Name, *arguments: Any, **keys: Any) -> sqlite3.Connection:
     Without keys, `database` is a marker, a "file:" URI with keys, or ":memory:". A local file is an OperationalError, and so
     is a wrong key. The call starts this host's node, and waits for no other host. `timeout` is the wait for the write lock in
     seconds, and `timeout_ms` the wait for the cluster.
+
+    While the process has a replicated database open, the path of a local file gives a connection that can only be the target
+    of a replicated connection's backup(). Any other use of it raises that OperationalError.
     """
     uri, options = _split(database, arguments, keys)
-    connection: sqlite3.Connection = _connect(uri, **{"factory": Connection, **options})
+    try:
+        connection: sqlite3.Connection = _connect(uri, **{"factory": Connection, **options})
+    except OperationalError as refusal:
+        path = os.fsdecode(database)
+        is_plain = not path.startswith("file:") and uri == uri_of(path, {}) and options.pop("factory", Connection) is Connection
+        if is_plain:
+            target = _BackupTarget(path, refusal, uri, options)
+            if target._is_allowed():
+                return target
+            target.close()
+        raise
     if not isinstance(connection, Connection):
         _check(connection, uri)
     return connection

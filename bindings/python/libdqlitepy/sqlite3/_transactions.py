@@ -103,7 +103,7 @@ class Transactions(sqlite3.Connection):
             self._refuse_commits(False)
             self.execute("COMMIT")
         except BaseException as error:
-            if isinstance(error, sqlite3.OperationalError):  # perhaps from a call that adds no cause, such as backup()
+            if isinstance(error, sqlite3.OperationalError):  # perhaps from a call that adds no cause, such as a fetch
                 add_cause(error, self)
             if is_ours:
                 self._abandon(ends_block=True)

@@ -20,6 +20,10 @@ _ENDING = f"vfs={_VFS}&cache=private"
 IN_MEMORY = f"file::memory:?cache=private&vfs={_VFS}"
 
 
+def uri_of_local_file(absolute_path: str) -> str:
+    return f"file://{quote(os.fsencode(absolute_path))}?vfs=unix"
+
+
 def uri_of(database: Name, keys: Mapping[str, object]) -> str:
     """Returns the URI for a name and keys. A URI that this function has made is returned unchanged."""
     name = os.fsdecode(database)
