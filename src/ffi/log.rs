@@ -1,4 +1,4 @@
-//! Exports the functions that set and remove the log callback.
+//! Exports the functions that set and remove the log callback, and the one that prints warnings in its place.
 
 use std::ffi::{CString, c_char, c_int, c_uint, c_void};
 use std::time::Duration;
@@ -31,8 +31,8 @@ unsafe impl Send for Data {}
 // SAFETY: as above; the calls are serialised.
 unsafe impl Sync for Data {}
 
-/// Sets the process-wide callback that receives the library's log messages. Without a callback nothing is logged. The library
-/// never writes to stdout or stderr.
+/// Sets the process-wide callback that receives the library's log messages. Without a callback nothing is logged, unless
+/// the program has called dqlitepy_print_warnings.
 ///
 /// One library thread calls the callback, with one message at a time. The callback may use any function of this library. A slow
 /// callback does not delay the library. Instead, the library drops messages and logs how many it dropped.
@@ -84,6 +84,24 @@ pub unsafe extern "C" fn dqlitepy_set_log_callback(callback: dqlitepy_log_callba
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_remove_log_callback(wait_ms: c_uint) -> c_int {
     guard_always(|| log::remove_within(Duration::from_millis(wait_ms.into())))
+}
+
+/// Makes the library write its warnings and errors to stderr, one line each. A driver should call this function, because its users
+/// would otherwise miss faults such as an expiring certificate. Since 0.11.0.
+///
+/// A process prints nothing once it has called dqlitepy_set_log_callback or dqlitepy_remove_log_callback, whether before or after
+/// this call. A forked child prints again. A line is dropped if stderr has no room for half a second.
+///
+/// @param is_reserved 0: write nothing while descriptor 2 has the flag FD_CLOEXEC, because the program has then probably closed
+///   stderr, and opened a file of its own. Other values are for a runtime that sets this flag on stderr, as Node.js does
+/// @note Does not block, and starts no thread before the first line.
+/// @return DQLITEPY_OK
+#[unsafe(no_mangle)]
+pub extern "C" fn dqlitepy_print_warnings(is_reserved: c_int) -> c_int {
+    guard_always(|| {
+        dqlitepy_os::stderr::print_warnings(is_reserved != 0);
+        Ok(())
+    })
 }
 
 fn number(level: Level) -> c_int {

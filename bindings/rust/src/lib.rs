@@ -68,8 +68,8 @@ pub use pager::{Pager, PagerLock};
 pub use pages::{PAGE_SIZE, PageRun, Snapshot, Version};
 pub use pools::{Changes, ConnectionState};
 pub use process::{
-    DefaultTimeout, LogLevel, MetricsFormat, engine_version, metrics, remove_log_callback, remove_log_callback_within,
-    set_default_timeout, set_log_callback, version, version_number,
+    DefaultTimeout, LogLevel, MetricsFormat, engine_version, metrics, print_warnings, remove_log_callback,
+    remove_log_callback_within, set_default_timeout, set_log_callback, version, version_number,
 };
 pub use queue::{Completion, Queue, QueuedRows, Reply, Token};
 pub use restriction::Restriction;

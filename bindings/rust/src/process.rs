@@ -91,6 +91,13 @@ pub fn set_log_callback<F: Fn(LogLevel, &str) + Send + Sync + 'static>(log: F) -
     check(unsafe { ffi::dqlitepy_set_log_callback(Some(pass_on::<F>), Box::into_raw(Box::new(log)).cast()) })
 }
 
+/// Makes the library write its warnings and errors to stderr, in this process and its forked children. A process prints nothing
+/// once it has set or removed a log function.
+pub fn print_warnings() -> Result<()> {
+    // SAFETY: the function takes no pointer.
+    check(unsafe { ffi::dqlitepy_print_warnings(0) })
+}
+
 /// Ends logging, after the function has received the messages so far.
 pub fn remove_log_callback() -> Result<()> {
     // SAFETY: NULL is allowed for both arguments.

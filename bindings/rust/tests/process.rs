@@ -16,6 +16,7 @@ fn log_certificate_timeouts_and_metrics() -> Result<(), Box<dyn Error>> {
         let _ = sender.send((level, message.to_owned()));
         panic!("on purpose");
     })?;
+    dqlitepy::print_warnings()?;
     let made = rcgen::generate_simple_self_signed(["cluster.test".to_owned()])?;
     dqlitepy::set_default_tls(Some(&Tls::new(
         &made.cert.pem(),

@@ -7,6 +7,7 @@
 
 use std::marker::PhantomData;
 use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicU64, Ordering};
+use std::time::Duration;
 
 pub use dqlitepy_core::variation::random;
 use parking_lot::Mutex;
@@ -20,6 +21,9 @@ static SQLITE_IS_LOST: AtomicBool = AtomicBool::new(false);
 /// child still has a single thread.
 static GENERATION: AtomicU64 = AtomicU64::new(0);
 
+/// The lock of `delay_forks`. A mutex would have waiters that a forked child lacks.
+static IS_DELAYING: AtomicBool = AtomicBool::new(false);
+
 /// A load-time constructor that installs the fork handler. Installing the handler later could race with a fork.
 ///
 /// It must stay in the module of `GENERATION`. The statics of one module share an object file, and a linker takes that file from
@@ -32,6 +36,31 @@ static AT_LOAD: extern "C" fn() = watch_forks;
 extern "C" fn watch_forks() {
     // SAFETY: the handler uses only atomics, and the library is never unloaded (-z nodelete), so the pointer stays good.
     unsafe { libc::pthread_atfork(None, None, Some(in_child)) };
+    // SAFETY: as above.
+    unsafe { libc::pthread_atfork(Some(begin_delay), Some(end_delay), Some(end_delay)) };
+}
+
+/// Runs `work` while no thread forks. It must be short, and must not call this function.
+pub(crate) fn delay_forks<T>(work: impl FnOnce() -> T) -> T {
+    struct Delay;
+    impl Drop for Delay {
+        fn drop(&mut self) {
+            end_delay();
+        }
+    }
+    begin_delay();
+    let _delay = Delay;
+    work()
+}
+
+extern "C" fn begin_delay() {
+    while IS_DELAYING.swap(true, Ordering::Acquire) {
+        std::thread::sleep(Duration::from_micros(50));
+    }
+}
+
+extern "C" fn end_delay() {
+    IS_DELAYING.store(false, Ordering::Release);
 }
 
 /// Returns the number of forks that separate this process from the ancestor that loaded the library.

@@ -1,7 +1,8 @@
-//! Sends log messages to the host application's callback (the "sink"), and nowhere else.
+//! Sends log messages to the host application's callback (the "sink"). Until the host sets or removes one, warnings and errors go
+//! to the fallback, if the host has asked for one.
 //!
 //! A separate thread delivers queued messages. Code may therefore log while it holds a lock, and the callback may be
-//! slow or call this library. Without a callback a message costs one atomic load.
+//! slow or call this library. Without a callback a message below a warning costs one atomic load.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -15,7 +16,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::error::{Error, Kind, Result};
-use crate::fork::PerProcess;
+use crate::fork::{Inherited, PerProcess};
 use crate::limits;
 use crate::secret;
 
@@ -30,6 +31,18 @@ pub enum Level {
 
 /// The log callback, which receives each message with its severity.
 pub type Sink = Box<dyn Fn(Level, &str) + Send + Sync>;
+
+/// Starts the log thread, and receives the thread's name and body.
+type Spawn = fn(&str, fn()) -> io::Result<()>;
+
+#[derive(Clone, Copy)]
+struct Fallback {
+    sink: fn(Level, &str),
+    spawn: Spawn,
+}
+
+/// A forked child keeps it, because a server may load its program before it forks the workers.
+static FALLBACK: Inherited<Fallback> = Inherited::new();
 
 /// A fast check before logging: if this flag is false, no log callback is installed. It can be true without a callback, because a
 /// forked child inherits the flag but not the callback.
@@ -49,6 +62,8 @@ static CHANGED: PerProcess<Condvar> = PerProcess::new();
 #[derive(Default)]
 struct State {
     sink: Option<Arc<Sink>>,
+    /// Whether the host has set or removed a callback, which ends the fallback.
+    is_chosen: bool,
     queue: VecDeque<(Level, String)>,
     /// The number of messages that were dropped because the queue was full.
     dropped: u64,
@@ -84,19 +99,33 @@ pub fn error(message: fmt::Arguments<'_>) {
 }
 
 fn write(level: Level, message: fmt::Arguments<'_>) {
-    if WANTED.load(Ordering::Relaxed) {
+    if WANTED.load(Ordering::Relaxed) || fallback_for(level).is_some() {
         queue(level, secret::redact(&message.to_string()).into_owned());
     }
+}
+
+fn fallback_for(level: Level) -> Option<Fallback> {
+    matches!(level, Level::Warn | Level::Error).then(|| FALLBACK.get())?
+}
+
+/// Gives `sink` the warnings and errors of each process that has neither set nor removed a callback. The log thread starts only
+/// with the first of them, so that a program can still fork without threads.
+pub fn set_fallback(sink: fn(Level, &str), spawn: Spawn) {
+    FALLBACK.set(Some(Fallback { sink, spawn }));
 }
 
 /// Replaces the log callback with `sink`. First waits up to `LOG_DRAIN` for the old callback to receive the queued messages. The
 /// old callback is never called after this function returns.
 ///
-/// If the callback itself calls this function, the queued messages are dropped without waiting. `spawn` is used to start the log
-/// thread, and receives the thread's name and body.
-pub fn set(sink: Option<Sink>, spawn: fn(&str, fn()) -> io::Result<()>) -> Result<()> {
+/// If the callback itself calls this function, the queued messages are dropped without waiting.
+pub fn set(sink: Option<Sink>, spawn: Spawn) -> Result<()> {
     let mut state = STATE.get().lock();
     replace(&mut state, sink, None);
+    start_thread(&mut state, spawn)
+}
+
+/// Starts the log thread if a sink lacks it. A failure removes that sink.
+fn start_thread(state: &mut State, spawn: Spawn) -> Result<()> {
     if state.sink.is_some() && !state.has_thread {
         match spawn("dqlite-log", hand_over) {
             Ok(()) => state.has_thread = true,
@@ -128,6 +157,7 @@ pub fn remove_within(wait: Duration) -> Result<()> {
 }
 
 fn replace(state: &mut MutexGuard<'_, State>, sink: Option<Sink>, deadline: Option<Instant>) {
+    state.is_chosen = true;
     if HANDS_OVER.get() {
         state.queue.clear();
     } else {
@@ -165,6 +195,14 @@ fn queue(level: Level, mut message: String) {
         message.push_str("...");
     }
     let mut state = STATE.get().lock();
+    if !state.is_chosen {
+        let Some(Fallback { sink, spawn }) = fallback_for(level) else {
+            return;
+        };
+        state.sink = Some(Arc::new(Box::new(sink)));
+        // The next message tries again.
+        let _ = start_thread(&mut state, spawn);
+    }
     if state.sink.is_none() || state.ending > 0 {
         return;
     }

@@ -12,6 +12,7 @@
 //! | `response`, `rows`, `files` | decoding answers |
 //! | `profile`, `setup` | the self-description that a node can append to its answer to LEADER |
 //! | `sessions`, `statements` | the lists of a node's sessions, followers and statements |
+//! | `zone` | the time zone that a client can append to OPEN |
 //! | `link` | checking raft's messages between nodes, and sending their pages as deltas |
 //! | `value`, `cursor` | SQL values, and the primitive fields that encode them |
 //!
@@ -46,6 +47,7 @@ mod tests;
 mod value;
 #[cfg(test)]
 mod vectors;
+pub mod zone;
 
 pub use crate::pages::Fingerprint;
 pub use cursor::Malformed;
