@@ -1,7 +1,5 @@
 //! Decides whom a *private* node serves without a certificate: its own user, root, and clients that send its key.
 
-use std::fs;
-
 use socket2::Socket;
 
 use crate::net::key::{self, Destination, IS_PRIVATE, Key};
@@ -21,11 +19,8 @@ pub(crate) struct Private {
 
 impl Private {
     pub(crate) fn new(socket: &ListenSocket, key: Option<Key>, owner: u32, members: Members) -> Self {
-        let maps_all_users =
-            || fs::read_to_string("/proc/self/uid_map").is_ok_and(|map| map.ends_with(" 4294967295\n"));
         let mut users = vec![0, sys::user(), owner];
-        // The kernel reports every user outside a user namespace with this id.
-        users.retain(|user| *user != sys::NOBODY || maps_all_users());
+        users.retain(|user| !sys::is_ambiguous_user(*user));
         let obstacle = if !users.contains(&sys::user()) {
             Some(
                 "in this user namespace, all unknown users have the node's user id. What to do: run the node with another id",

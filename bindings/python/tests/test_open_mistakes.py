@@ -120,3 +120,39 @@ except sqlite3.Error:
     cause = f"runs in the network namespace {os.stat('/proc/self/ns/net').st_ino}"
     assert [cause in line for line in said.splitlines()] == [True, True], said
     assert "hangs" not in said, said
+
+
+AS_NOBODY = """
+import os, socket, sys, libdqlitepy as db
+
+def continue_in_child():
+    if os.fork():
+        sys.exit(os.wait()[1] != 0)
+
+keys = {"dir": "data", "address": sys.argv[1]}
+print(db.open("app.db", **keys).execute("SELECT 7").fetchall(), flush=True)
+continue_in_child()
+connection = db.open("app.db", **keys)
+connection.executescript("CREATE TABLE t AS SELECT 8")
+print(connection.execute("SELECT * FROM t").fetchall(), flush=True)
+
+# A listener that has not locked the directory gets no key, although it seems to have this user.
+with socket.socket(socket.AF_UNIX) as other:
+    other.bind(f"\\0dqlitepy/{sys.argv[2]}")
+    other.listen()
+    other.settimeout(30)
+    keys = {"dir": "second", "address": sys.argv[2]}
+    continue_in_child()
+    first = db.open("app.db", **keys)
+    continue_in_child()
+    try:
+        db.open("app.db", timeout_ms=100, **keys).execute("SELECT 1")
+    except db.Error:
+        print(other.accept()[0].recv(100))
+"""
+
+
+@pytest.mark.needs("unshare -U")
+def test_workers_without_a_user_id_share_their_node(keys):
+    command = ["unshare", "-U", sys.executable, "-c", AS_NOBODY, keys["address"], free_address()]
+    assert subprocess.check_output(command, text=True, timeout=120).split() == ["[(7,)]", "[(8,)]", "b''"]

@@ -133,6 +133,7 @@ fn keep_key(config: &Config, address: Address) -> Option<Key> {
         user: sys::user(),
         owner,
         key: key.ok()?,
+        lock_file: Some(config.dir.join(files::LOCK)),
     };
     credential.clone().remember();
     Some(credential.key)

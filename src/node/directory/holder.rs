@@ -1,9 +1,10 @@
 //! Finds out which process runs this host's node, so that error messages can name it.
 
 use std::fs::{self, File};
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process;
+
+use dqlitepy_os::flock;
 
 use crate::net::Address;
 use crate::node::directory::claims::{Claims, network_of};
@@ -12,7 +13,7 @@ use crate::node::directory::files;
 /// Returns a message that names the process running the node in `dir`, and why it may not answer. Returns None if no other
 /// process is found.
 pub(crate) fn describe(dir: &Path) -> Option<String> {
-    let pid = locker(&dir.join("dqlite-lock")).or_else(|| locker(dir));
+    let pid = flock::holder(&dir.join(files::LOCK)).or_else(|| flock::holder(dir));
     let pid = pid.filter(|pid| *pid != process::id());
     let Some(network) = describe_network(dir, pid) else {
         return pid.map(describe_process);
@@ -50,20 +51,4 @@ fn describe_process(pid: u32) -> String {
         "process {pid} ({}) runs this host's node, {advice}. With `dqlitepy run` the node has a process of its own",
         field("Name:").unwrap_or("unknown")
     )
-}
-
-/// Returns the id of the process that holds an exclusive flock on `path`, if any.
-fn locker(path: &Path) -> Option<u32> {
-    let file = fs::metadata(path).ok()?;
-    let device = format!("{:02x}:{:02x}", libc::major(file.dev()), libc::minor(file.dev()));
-    let locks = fs::read_to_string("/proc/locks").ok()?;
-    let lockers = locks.lines().filter_map(|line| {
-        let [_, "FLOCK", _, "WRITE", pid, place, ..] = line.split_whitespace().collect::<Vec<_>>()[..] else {
-            return None;
-        };
-        let (on, inode) = place.rsplit_once(':')?;
-        (inode.parse() == Ok(file.ino())).then_some((on == device, pid.parse().ok()?))
-    });
-    // Btrfs and overlays list their locks under another device than that of the file.
-    lockers.max().map(|(_, pid)| pid)
 }

@@ -1,14 +1,16 @@
 //! The key with which a process reaches a private node after it has changed its user, as workers do after a fork or under
-//! `dqlitepy run`.
+//! `dqlitepy run`. A process whose user the node cannot recognize, as `nobody` in a user namespace, sends the key too.
 //!
 //! A client sends [`WORD`] and the key in front of the protocol version. Each member has its own key. So for another member, the
 //! client sends [`RELAY`] and that member's address after the key. Its own node then connects, and passes the socket back.
 
 use std::io;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use dqlitepy_os::flock;
 use parking_lot::Mutex;
 use socket2::Socket;
 
@@ -34,11 +36,13 @@ pub struct Credential {
     pub address: Address,
     /// The listed members. The key also reaches members that have joined later.
     pub members: Vec<Address>,
-    /// The user of the process that has read the key. This user connects without a key.
+    /// The user of the process that has read the key. This user connects without a key, unless its id is ambiguous.
     pub user: u32,
     /// The owner of the data directory, whose processes may run the node too.
     pub owner: u32,
     pub key: Key,
+    /// The file that the node's process keeps locked, if this process knows the data directory.
+    pub lock_file: Option<PathBuf>,
 }
 
 static CREDENTIALS: Inherited<Arc<[Credential]>> = Inherited::new();
@@ -57,12 +61,13 @@ impl Credential {
                 user,
                 owner: user,
                 key: words.next()?.as_bytes().try_into().ok()?,
+                lock_file: None,
             })
         };
         parse().ok_or_else(|| Error::invalid("private_key is reserved for `dqlitepy run`"))
     }
 
-    /// Makes this process and its forked children use the key whenever they have another user.
+    /// Makes this process and its forked children use the key whenever they need it.
     pub fn remember(self) {
         let _changing = CHANGING.get().lock();
         let known = CREDENTIALS.get().unwrap_or_default();
@@ -80,9 +85,32 @@ impl Credential {
         Ok(socket.ok_or(io::ErrorKind::ConnectionRefused)?)
     }
 
+    fn is_needed_by(&self, user: u32) -> bool {
+        self.user != user || (self.lock_file.is_some() && sys::is_ambiguous_user(user))
+    }
+
     /// Connects to the node, and sends the key and then `more`.
     fn greet(&self, more: &[u8]) -> io::Result<Socket> {
         let socket = self.reach(&self.address.on_loopback())?;
+        // An ambiguous user proves nothing, so the listener must be the process that has locked the directory.
+        if let Some(lock_file) = &self.lock_file
+            && sys::peer_user(&socket).is_none_or(sys::is_ambiguous_user)
+        {
+            let Some(listener) = sys::peer_process(&socket) else {
+                // No later attempt could identify it. Without the key, a node answers with its reason and the remedies.
+                return match more {
+                    [] => Ok(socket),
+                    _ => Err(io::ErrorKind::ConnectionRefused.into()),
+                };
+            };
+            if flock::holder(lock_file) != Some(listener) {
+                let reason = format!(
+                    "process {listener} listens there, but has not locked {}",
+                    lock_file.display()
+                );
+                return Err(io::Error::new(io::ErrorKind::ConnectionRefused, reason));
+            }
+        }
         // The buffer of a new socket takes it whole.
         socket.send_with_flags(&[WORD, &self.key[..], more].concat(), libc::MSG_NOSIGNAL)?;
         Ok(socket)
@@ -101,7 +129,7 @@ impl Credential {
 /// Connects with a key. Returns None if this process has no key for the address, or needs none.
 pub(super) fn connect(address: &Address, deadline: Instant) -> Option<io::Result<Socket>> {
     let (all, user) = (CREDENTIALS.get()?, sys::user());
-    let (mut needed, hosts) = (all.iter().filter(|it| it.user != user), address.on_loopback());
+    let (mut needed, hosts) = (all.iter().filter(|it| it.is_needed_by(user)), address.on_loopback());
     if hosts.is_empty() {
         return None;
     }
