@@ -198,8 +198,8 @@ impl Settings {
         // Workers may have different working directories.
         let beside = |name: &str| path.parent().unwrap_or(Path::new("")).join(name);
         let database = get("database")
-            .or_else(|| path.file_name()?.to_str())
-            .unwrap_or_default();
+            .or_else(|| path.file_name().unwrap_or_default().to_str())
+            .ok_or_else(|| Error::invalid("the file's name is not UTF-8: rename it, or set the key database"))?;
         db::check_name(database)?;
         let mut members = value("cluster")
             .map(|it| it.with(net::parse_csv))

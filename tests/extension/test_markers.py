@@ -86,6 +86,10 @@ def test_a_mistake_fails_with_its_cause_and_creates_nothing(tmp_path, old, new, 
     assert list(tmp_path.iterdir()) == [path]
 
 
+def test_a_file_name_that_is_not_utf8_is_not_called_empty(tmp_path):
+    assert "not UTF-8" in refusal(marker(tmp_path / "caf\udce9.db", cluster="127.0.0.1:1"))
+
+
 @pytest.mark.parametrize("rest", [" ; main", "\t# main", ";"])
 def test_a_comment_in_a_name_opens_no_empty_database(path, node, rest):
     connect(path).execute(TABLE)
