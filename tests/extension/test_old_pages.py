@@ -1,7 +1,11 @@
 """A read whose pages others overwrite sees its own state, also beyond the usual limit on old pages (docs/reference/limits.md)."""
 
+import re
+import time
 from contextlib import closing
+from pathlib import Path
 
+import libdqlitepy.sqlite3
 import pytest
 import support
 
@@ -13,12 +17,19 @@ FILL = """CREATE TABLE t AS WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT 
 COUNT = "SELECT count(*) FROM t WHERE v = printf('%.1048576c', ?)"
 
 
-@pytest.mark.parametrize(("storage", "rows"), [("memory", 72), ("file", 72), pytest.param("file", 340, marks=pytest.mark.long)])
+@pytest.mark.parametrize(
+    ("storage", "rows"),
+    [("memory", 72), ("file", 72), pytest.param("file", 340, marks=pytest.mark.long)],
+)
 def test_a_read_across_a_vacuum_sees_its_own_state(tmp_path, storage, rows):
     address = support.free_address()
-    with Host(marker(tmp_path / "app.db", address=address, dir="data", storage=storage)) as member:
+    with Host(
+        marker(tmp_path / "app.db", address=address, dir="data", storage=storage)
+    ) as member:
         member.sql(FILL.format(rows=rows))
-        with closing(connect(marker(tmp_path / "client.db", database="app.db", cluster=address))) as reader:
+        with closing(
+            connect(marker(tmp_path / "client.db", database="app.db", cluster=address))
+        ) as reader:
             # With this gap, the VACUUM moves every page of the table.
             member.sql("DELETE FROM t WHERE rowid = 1")
             reader.execute("BEGIN")
@@ -28,3 +39,47 @@ def test_a_read_across_a_vacuum_sees_its_own_state(tmp_path, storage, rows):
             assert one(reader, COUNT, "a") == rows - 1
             reader.rollback()
             assert one(reader, COUNT, "a") == rows - 2
+
+
+def resident_mib(host):
+    return (
+        int(
+            re.search(
+                r"RssAnon:\s+(\d+)",
+                Path(f"/proc/{host.process.pid}/status").read_text(),
+            )[1]
+        )
+        >> 10
+    )
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("storage", ["memory", "file"])
+def test_a_report_of_a_minute_survives_a_busy_row_in_flat_memory(tmp_path, storage):
+    address = support.free_address()
+    with Host(
+        marker(tmp_path / "app.db", address=address, dir="data", storage=storage)
+    ) as member:
+
+        def commit(count):
+            member.send(
+                f"for _ in range({count}): db.execute('UPDATE counter SET n = n + 1')"
+            )
+            member.receive()
+            return resident_mib(member)
+
+        member.sql(FILL.format(rows=3))
+        member.sql("CREATE TABLE counter AS SELECT 0 AS n")
+        with closing(libdqlitepy.sqlite3.connect("app.db", cluster=address)) as reader:
+            # Only the last row needs the counter's page.
+            report = reader.execute(
+                "SELECT length(v) FROM t UNION ALL SELECT n FROM counter"
+            )
+            assert report.fetchone() == (1 << 20,)
+            began, sizes = time.monotonic(), []
+            while len(sizes) < 12 or time.monotonic() < began + 60:
+                sizes.append(commit(5000))
+            assert report.fetchall() == [(1 << 20,), (1 << 20,), (0,)]
+            print(len(sizes) * 5000, "commits, MiB:", sizes)
+            # The history and the log are full after 20,000 commits. Each further version would take 5 KiB.
+            assert max(sizes[6:]) < max(sizes[:6]) + 16, sizes

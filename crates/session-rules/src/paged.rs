@@ -8,7 +8,7 @@ use crate::error::{Error, Kind, Result};
 use crate::failure::{Attempt, Failed, ended, not_run, refused, unexpected, was_stopped};
 use crate::memory;
 use crate::page_cache::Source;
-use crate::pages::{PAGE_SIZE, Page, PageSource, Position};
+use crate::pages::{NEVER_KEPT, PAGE_SIZE, Page, PageSource, Position};
 use crate::transport::{Connection, Transport};
 use crate::variation::keeps;
 use crate::wire::{Request, Response, Update};
@@ -217,8 +217,10 @@ impl<Session: Transport> PagedSession<Session> {
         deadline: Instant,
     ) -> Result<()> {
         let read = &self.read;
+        let mut cause: Option<String> = None;
         let mut attempt = |session: &mut Session| {
-            let [lineage, index, term] = position.words_for(cluster_of(session, &position, deadline)?);
+            let cluster = cluster_of(session, &position, deadline)?;
+            let [lineage, index, term] = position.words_for(cluster);
             let request = Request::Fetch {
                 lineage,
                 index,
@@ -233,7 +235,16 @@ impl<Session: Transport> PagedSession<Session> {
                 .map_err(|broken| ended(read, broken))?
             {
                 Response::Pages { numbers, bytes } if numbers.len() == count as usize => take(bytes.as_chunks().0),
-                Response::Failure { code, message } => return Err(refused(read, code, message)),
+                Response::Failure { code, message } => {
+                    let is_vague = cause.as_ref().is_none_or(|it| it.as_bytes() == NEVER_KEPT.to_bytes());
+                    if is_vague && i32::try_from(code) == Ok(FORGOTTEN) {
+                        cause = Some(match cluster == position.cluster {
+                            true => String::from_utf8_lossy(message).into_owned(),
+                            false => "the cluster was replaced".to_owned(),
+                        });
+                    }
+                    return Err(refused(read, code, message));
+                }
                 other => return Err(unexpected(read, "FETCH", &other)),
             }
             Ok(())
@@ -256,12 +267,10 @@ impl<Session: Transport> PagedSession<Session> {
             }
             fetched = self.session.attempts(read, deadline, &mut attempt);
         }
-        fetched.map_err(|error| match error.sqlite_code() {
-            FORGOTTEN => Error::new(
+        fetched.map_err(|error| match (error.sqlite_code(), cause) {
+            (FORGOTTEN, Some(cause)) => Error::new(
                 Kind::Stale,
-                "the state that this transaction reads is gone: more than 64 MiB of pages have changed since (less under \
-                 a memory limit), another node leads and the database has changed, or the cluster was replaced. Close \
-                 its cursors and begin again",
+                format!("the state that this transaction reads is gone: {cause}. Close its cursors and begin again"),
             ),
             _ => error,
         })

@@ -111,7 +111,18 @@ extern "C" fn glue_store_describe(
     })
 }
 
-/// NULL: there is no such database.
+/// A static reason for refusing a FETCH of this version.
+#[unsafe(no_mangle)]
+extern "C" fn glue_store_why_forgotten(storage: &Storage, name: Text, version: &RawVersion) -> *const c_char {
+    or_default(|| {
+        storage
+            .store
+            .why_forgotten(name.bytes(), version.lineage, version.index)
+    })
+    .as_ptr()
+}
+
+/// NULL: there is no such database, or these pages were not kept.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_fetch(
     storage: &Storage,

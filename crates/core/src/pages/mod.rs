@@ -33,6 +33,11 @@ pub const LOCK_PAGE: u32 = (1 << 30) / PAGE_SIZE as u32 + 1;
 /// The most pages that LOCK_BEHIND sends of pending transactions, and that a commit behind them may have.
 pub const MOST_BEHIND: usize = 64;
 
+/// A node's reason for refusing a FETCH of a state that it has never kept. Another node may know more.
+pub const NEVER_KEPT: &std::ffi::CStr =
+    c"the database has changed, and the node that has taken this read over lacks the earlier pages. \
+    That follows the end of the process that ran the node, or another loss of the first node or its copy";
+
 pub type Page = [u8; PAGE_SIZE];
 
 /// A position in the raft log, which identifies a state of a database.

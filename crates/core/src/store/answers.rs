@@ -1,6 +1,7 @@
 //! Answers the requests of clients that read pages: SNAPSHOT and PAGES for backups, VERSION and FETCH for the SQLite extension,
 //! and DUMP (docs/reference/protocol.md, 5.5 and 5.8).
 
+use std::ffi::CStr;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
@@ -10,13 +11,13 @@ use super::Store;
 use super::blocks::{Access, Blocks};
 use super::catalog::Catalog;
 use super::fault::{Fault, Result, Wait};
-use super::history::{MOST_LISTED, Record};
+use super::history::{Loss, MOST_LISTED, Record};
 use super::holds::{Held, Hold};
 use super::node::Entry;
 use super::read_ahead::{SHORTEST_SCAN, WINDOW_PER_PAGE};
 use super::tree::Tree;
 use super::words::Room;
-use crate::pages::{PAGE_SIZE, Position, StoreFigures, UNKNOWN, Version};
+use crate::pages::{NEVER_KEPT, PAGE_SIZE, Position, StoreFigures, UNKNOWN, Version};
 use crate::variation::tunable;
 
 /// If at most this many pages have changed, a VERSION response includes their content as well as their numbers, so that the
@@ -312,6 +313,20 @@ impl Store {
             return record.earlier_checksum(index);
         }
         Some(catalog.databases.get(name)?.inner.lock().state.version_checksum())
+    }
+
+    /// Returns the reason for refusing a FETCH of the state that a client has received with this lineage and log index.
+    pub fn why_forgotten(&self, name: &[u8], lineage: u64, index: u64) -> &'static CStr {
+        let catalog = self.catalog.lock();
+        let record = catalog.history.get(name).filter(|it| it.lineage == lineage);
+        match record.and_then(|it| it.loss_of(index)) {
+            Some(Loss::Memory) => c"its old pages no longer fit into the node's 64 MiB of memory for all readers",
+            Some(Loss::MemoryLimit) => c"the node's memory limit leaves too little room for its old pages",
+            Some(Loss::Disk) => c"its old pages no longer fit into the node's 256 MiB of disk for all readers",
+            Some(Loss::Age) => c"it was unused for so long that the node has freed the space of its old pages",
+            None if catalog.deletions.last_of(name) > index => c"the database was deleted",
+            None => NEVER_KEPT,
+        }
     }
 
     /// Returns the response to a FETCH request: `count` pages from page `first` on, as of log index `index`. The store must still

@@ -1,11 +1,17 @@
 //! Keeps earlier versions of the databases that clients read through the SQLite extension. A client can therefore read a
 //! consistent snapshot by naming a Raft log index in its requests.
+//!
+//! All recent versions are kept, because a reader's connection may not have told this node its version. Of the older ones,
+//! `merging` keeps those that a connection has asked for.
+
+mod merging;
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use self::merging::Merged;
 use super::image::Name;
 use super::tree::Tree;
 use crate::pages::PAGE_SIZE;
@@ -32,6 +38,9 @@ pub(super) const MOST_LISTED: usize = 4096;
 /// A database that uses less than one of so many parts of the history keeps its versions while another one uses more.
 const PARTS: usize = 8;
 
+/// Merged steps leave so many quarters of the history to the recent ones, because an idle connection looks like a reader.
+const RECENT_QUARTERS: usize = 1;
+
 /// A database that loses so many pages (16 MiB) has *shrunk*. Its larger versions expire early, because its user wants the space.
 const SHRUNK_BY: u32 = 4096;
 
@@ -40,7 +49,20 @@ const MOST_NOTED: usize = 2 * MOST_LISTED;
 /// The same for all such records together (8 MiB).
 const MOST_NOTED_IN_ALL: usize = 1 << 19;
 
-/// The change that one log entry made to a database.
+/// The limit that has ended a version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Loss {
+    Memory,
+    MemoryLimit,
+    Disk,
+    Age,
+}
+
+impl Loss {
+    const ALL: [Self; 4] = [Self::Memory, Self::MemoryLimit, Self::Disk, Self::Age];
+}
+
+/// The change that one log entry made to a database, or several if it has a `Merged`.
 pub(super) struct Step {
     pub(super) index: u64,
     pub(super) before: Tree,
@@ -63,6 +85,14 @@ pub(super) struct Record {
     /// The earliest log index at which the database can still be read.
     pub(super) oldest: u64,
     steps: VecDeque<Step>,
+    /// Belongs to the first of `steps`, one for each.
+    merged: VecDeque<Merged>,
+    /// The part of `used` that those steps take.
+    used_by_merged: (usize, usize),
+    /// Counts the calls of `thin_out`, each of which checks another merged step.
+    turn: usize,
+    /// For each `Loss`, the log index below which it has last ended a version.
+    lost_below: [u64; Loss::ALL.len()],
     /// Takes the place of `steps` while only workers have asked: each changed page's log index and number. A worker can leave its
     /// statement to the node, so it needs no earlier versions.
     noted: Option<VecDeque<(u64, u32)>>,
@@ -81,7 +111,7 @@ impl Record {
         let (step, (index, time)) = (self.steps.front()?, self.shrunk_at?);
         let size = step.before.size as usize;
         let mut claimed = step.before.claims.iter().map(|claim| claim.0.lock().count());
-        (step.index <= index || claimed.any(|slots| slots > size + size / 32 + SHRUNK_BY as usize))
+        (self.indexes_of(0).end <= index || claimed.any(|slots| slots > size + size / 32 + SHRUNK_BY as usize))
             .then_some(step.time.max(time))
     }
 
@@ -90,7 +120,7 @@ impl Record {
         let (first, last) = (self.steps.front()?, self.steps.back()?);
         let room = COPIES_IN_GRACE * first.before.size.max(last.before.size) as usize;
         let fits = self.used.0 <= tunable(MOST_KEPT) + room && self.used.1 <= MOST_SLOTS + room;
-        (fits && now < first.time + GRACE).then_some(self.oldest..first.index)
+        (fits && now < first.time + GRACE).then(|| self.indexes_of(0))
     }
 
     fn steps_after(&self, index: u64) -> impl Iterator<Item = &Step> {
@@ -110,7 +140,17 @@ impl Record {
 
     /// Returns the checksum of an earlier version, if that was kept. `index` must be at least `self.oldest`.
     pub(super) fn earlier_checksum(&self, index: u64) -> Option<u64> {
-        self.steps_after(index).next().map(|step| step.checksum)
+        let step = self.steps_after(index).next()?;
+        (!self.has_skipped(index)).then_some(step.checksum)
+    }
+
+    /// Returns the limit that has ended the version at `index`, or None if no limit has.
+    pub(super) fn loss_of(&self, index: u64) -> Option<Loss> {
+        let below = |loss: &Loss| self.lost_below[*loss as usize];
+        let later = Loss::ALL.into_iter().filter(|loss| index < below(loss));
+        later
+            .min_by_key(below)
+            .filter(|_| index < self.oldest || self.has_skipped(index))
     }
 
     pub(super) fn keeps_versions(&self) -> bool {
@@ -127,7 +167,7 @@ impl Record {
 
     /// Returns true if one of these pages has changed after the log index `index`, and its former content was not kept.
     pub(super) fn has_lost(&self, index: u64, numbers: Range<u32>) -> bool {
-        self.noted_after(index).any(|number| numbers.contains(&number))
+        self.has_skipped(index) || self.noted_after(index).any(|number| numbers.contains(&number))
     }
 
     /// Adds a step to a record without versions. Returns by how many page changes its room has grown, or None for other records.
@@ -167,8 +207,8 @@ impl Record {
         (numbers.len() <= tunable(MOST_LISTED)).then(|| numbers.into_iter().collect())
     }
 
-    /// Returns the database's pages as of log index `index`, which must be at least `self.oldest`. Returns None if the database
-    /// has not changed after `index`, in which case the current pages apply.
+    /// Returns the database's pages as of log index `index`, which must be at least `self.oldest`, and not `has_lost`. Returns
+    /// None if the database has not changed after `index`, in which case the current pages apply.
     pub(super) fn read_at(&mut self, index: u64) -> Option<Tree> {
         let at = self.steps.partition_point(|step| step.index <= index);
         let step = self.steps.get_mut(at)?;
@@ -197,13 +237,17 @@ pub(super) struct History {
 }
 
 impl History {
-    /// Returns the change history of a database. If there is none, or if it lacks the versions that the caller needs, it starts after
-    /// log index `applied`.
+    /// Returns the change history of a database. If there is none, or if it lacks the versions that the caller needs, it starts
+    /// after log index `applied`.
     pub(super) fn open(&mut self, database: &Name, applied: u64, needs_versions: bool) -> &Record {
         let record = self.records.entry(Arc::clone(database)).or_insert_with(|| Record {
             lineage: random().max(1),
             oldest: applied,
             steps: VecDeque::new(),
+            merged: VecDeque::new(),
+            used_by_merged: (0, 0),
+            turn: 0,
+            lost_below: Default::default(),
             noted: Some(VecDeque::new()),
             used: (0, 0),
             shrunk_at: None,
@@ -234,7 +278,8 @@ impl History {
                 self.kept -= step.cost;
                 self.slots -= step.slots;
             }
-            record.used = (0, 0);
+            record.merged.clear();
+            (record.used, record.used_by_merged) = ((0, 0), (0, 0));
             self.order.retain(|other| **other != *database);
         }
     }
@@ -255,11 +300,12 @@ impl History {
         if is_too_large {
             self.drop_steps(database);
         }
+        let loss = self.loss_at((step.cost, step.slots));
         let Some(record) = self.records.get_mut(database) else {
             return;
         };
         if is_too_large {
-            record.oldest = step.index;
+            (record.oldest, record.lost_below[loss as usize]) = (step.index, step.index);
             return;
         }
         self.kept += step.cost;
@@ -272,8 +318,8 @@ impl History {
         }
     }
 
-    /// Evicts the oldest changes while the history is too large. `is_read` says whether a client may be reading a database as of
-    /// one of some log indexes. Returns true if a grace has begun, at whose end `trim` has to be called again.
+    /// Merges or evicts the oldest changes while the history is too large. `is_read` says whether a client may be reading a
+    /// database as of one of some log indexes. Returns true if a grace has begun, at whose end `trim` has to be called again.
     pub(super) fn trim(&mut self, now: impl FnOnce() -> Instant, is_read: impl Fn(&[u8], Range<u64>) -> bool) -> bool {
         if !self.exceeds((self.kept, self.slots)) {
             self.spared.clear();
@@ -284,24 +330,60 @@ impl History {
             let indexes = history.records.get(name).and_then(|it| it.in_grace(now));
             history.kept <= history.allowed && indexes.is_some_and(|it| is_read(name, it))
         };
-        let mut spared = std::mem::take(&mut self.spared);
-        spared.retain(|name| has_grace(self, name));
-        let known = spared.len();
+        let known = std::mem::take(&mut self.spared);
+        let stays = |name: &&Name| has_grace(self, name) && !self.has_many_recent(name);
+        let mut spared: Vec<Name> = known.iter().filter(stays).cloned().collect();
         while self.exceeds(self.used_without(&spared))
-            && let Some(oldest) = self.order.front()
+            && let Some(oldest) = &self.order.front().cloned()
         {
+            let loss = self.loss_at((self.kept, self.slots));
             let is_flooded = |name| self.is_large(name) && !spared.contains(name);
             // A flood of writes to one database must not end the open reads of the others.
             if spared.contains(oldest) || (!self.is_large(oldest) && self.large.as_ref().is_some_and(is_flooded)) {
                 self.order.rotate_left(1);
-            } else if self.is_large(oldest) && has_grace(self, oldest) {
-                spared.push(Arc::clone(oldest));
-            } else {
-                self.evict_oldest();
+            } else if !self.thin_out(oldest, loss, &is_read) {
+                match self.is_large(oldest) && has_grace(self, oldest) {
+                    true => spared.push(Arc::clone(oldest)),
+                    false => self.evict_oldest(loss),
+                }
             }
         }
         self.spared = spared;
-        self.spared.len() > known
+        self.spared.iter().any(|name| !known.contains(name))
+    }
+
+    /// Returns true if the steps that are not merged take more than their least part of the history.
+    fn has_many_recent(&self, database: &Name) -> bool {
+        let recent = |it: &Record| (it.used.0 - it.used_by_merged.0, it.used.1 - it.used_by_merged.1);
+        self.records
+            .get(database)
+            .is_some_and(|it| self.exceeds_quarters(RECENT_QUARTERS, recent(it)))
+    }
+
+    /// Tries `Record::thin_out` on the first database of `order`.
+    fn thin_out(&mut self, database: &Name, loss: Loss, is_read: &impl Fn(&[u8], Range<u64>) -> bool) -> bool {
+        let is_full = (self.records.get(database))
+            .is_some_and(|it| self.exceeds_quarters(4 - RECENT_QUARTERS, it.used_by_merged));
+        if is_full && !self.has_many_recent(database) {
+            return false;
+        }
+        let thinned = self.change(database, |record| {
+            let count = record.steps.len();
+            (record.thin_out(loss, |indexes| is_read(database, indexes))).then_some(record.steps.len() < count)
+        });
+        if thinned == Some(true) {
+            self.order.pop_front();
+        }
+        thinned.is_some()
+    }
+
+    /// Calls `change` with a database's record, and updates the totals.
+    fn change<T>(&mut self, database: &[u8], change: impl FnOnce(&mut Record) -> Option<T>) -> Option<T> {
+        let record = self.records.get_mut(database)?;
+        let (before, result) = (record.used, change(record));
+        self.kept = self.kept + record.used.0 - before.0;
+        self.slots = self.slots + record.used.1 - before.1;
+        result
     }
 
     pub(super) fn next_end_of_grace(&self) -> Option<Instant> {
@@ -320,6 +402,21 @@ impl History {
         kept > tunable(MOST_KEPT).min(self.allowed) || slots > MOST_SLOTS
     }
 
+    fn exceeds_quarters(&self, quarters: usize, (kept, slots): (usize, usize)) -> bool {
+        self.exceeds((4 * kept / quarters, 4 * slots / quarters))
+    }
+
+    /// Returns the limit that this use exceeds.
+    fn loss_at(&self, (kept, slots): (usize, usize)) -> Loss {
+        if kept > self.allowed {
+            Loss::MemoryLimit
+        } else if slots > MOST_SLOTS {
+            Loss::Disk
+        } else {
+            Loss::Memory
+        }
+    }
+
     fn is_large(&self, database: &Name) -> bool {
         let record = self.records.get(database);
         record.is_some_and(|it| self.exceeds((it.used.0 * PARTS, it.used.1 * PARTS)))
@@ -331,7 +428,7 @@ impl History {
             .oldest()
             .is_some_and(|oldest| now.saturating_duration_since(oldest.time) >= age)
         {
-            self.evict_oldest();
+            self.evict_oldest(Loss::Age);
         }
     }
 
@@ -359,11 +456,11 @@ impl History {
         {
             let mut evicted = 0_usize;
             while let Some(record) = self.records.get_mut(&name).filter(|record| is_due(record)) {
-                if record.steps.front().is_some_and(|step| is_read(&name, step.index)) {
+                if is_read(&name, record.indexes_of(0).end) {
                     record.shrunk_at = record.shrunk_at.map(|(index, _)| (index, now));
                     break;
                 }
-                self.evict_from(&name);
+                self.evict_from(&name, Loss::Age);
                 evicted += 1;
             }
             self.order.retain(|other| {
@@ -382,160 +479,20 @@ impl History {
         self.records.get(self.order.front()?)?.steps.front()
     }
 
-    fn evict_oldest(&mut self) {
+    fn evict_oldest(&mut self, loss: Loss) {
         if let Some(name) = self.order.pop_front() {
-            self.evict_from(&name);
+            self.evict_from(&name, loss);
         }
     }
 
     /// The caller updates `order`.
-    fn evict_from(&mut self, database: &[u8]) {
-        if let Some(record) = self.records.get_mut(database)
-            && let Some(step) = record.steps.pop_front()
-        {
-            record.oldest = step.index;
-            record.used = (record.used.0 - step.cost, record.used.1 - step.slots);
-            self.kept -= step.cost;
-            self.slots -= step.slots;
-        }
+    fn evict_from(&mut self, database: &[u8], loss: Loss) {
+        self.change(database, |record| {
+            record.oldest = record.remove(0, loss)?.0.index;
+            Some(())
+        });
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const SIZE: usize = 3 * MOST_KEPT;
-
-    fn add(history: &mut History, name: &[u8], index: u64, cost: usize) {
-        add_while_read(history, name, index, cost, None, 0);
-    }
-
-    /// A client reads the database "read" as of the index `read`.
-    fn add_while_read(history: &mut History, name: &[u8], index: u64, cost: usize, limit: Option<u64>, read: u64) {
-        let before = Tree {
-            size: SIZE as u32,
-            ..Tree::default()
-        };
-        let step = Step {
-            index,
-            before,
-            checksum: 1,
-            numbers: Some(vec![2, 1]),
-            cost,
-            slots: 0,
-            time: Instant::now(),
-        };
-        history.open(&name.into(), 1, true);
-        history.add(&name.into(), step, limit, name == b"read");
-        history.trim(Instant::now, |name, at| name == b"read" && at.contains(&read));
-    }
-
-    fn oldest(history: &History, name: &[u8]) -> u64 {
-        history.get(name).unwrap().oldest
-    }
-
-    #[test]
-    fn a_record_for_workers_lists_the_changed_pages_and_keeps_none() {
-        let (mut history, name) = (History::default(), Name::from(&b"app"[..]));
-        let lineage = history.open(&name, 1, false).lineage;
-        let last = MOST_NOTED as u64;
-        for index in 2..=last {
-            let step = Step {
-                index,
-                before: Tree::default(),
-                checksum: 1,
-                numbers: Some(vec![1, index as u32]),
-                cost: 2,
-                slots: 2,
-                time: Instant::now(),
-            };
-            history.add(&name, step, None, false);
-        }
-        assert_eq!((history.kept, history.slots), (0, 0));
-        let (record, page) = (history.open(&name, last, false), last as u32);
-        assert_eq!((record.oldest, record.last_change()), (last / 2, last));
-        assert_eq!(record.changed(last - 2), Some(vec![1, page - 1, page]));
-        assert!(record.has_lost(last - 1, page..page + 1) && !record.has_lost(last - 1, 2..page));
-
-        let record = history.open(&name, last, true);
-        assert_eq!(
-            (record.lineage, record.oldest, record.keeps_versions()),
-            (lineage, last, true)
-        );
-        assert!(history.open(&name, last, false).keeps_versions());
-    }
-
-    #[test]
-    fn the_records_for_workers_share_one_limit() {
-        let mut history = History::default();
-        for index in 2..500 {
-            let name = Name::from(index.to_string().as_bytes());
-            history.open(&name, 1, false);
-            let step = Step {
-                index,
-                before: Tree::default(),
-                checksum: 1,
-                numbers: Some((1..=MOST_LISTED as u32).collect()),
-                cost: 0,
-                slots: 0,
-                time: Instant::now(),
-            };
-            history.add(&name, step, None, false);
-            assert_eq!(history.get(&name).unwrap().last_change(), index);
-            let room = history
-                .records
-                .values()
-                .flat_map(|it| &it.noted)
-                .map(VecDeque::capacity);
-            assert!(room.sum::<usize>() <= MOST_NOTED_IN_ALL);
-        }
-        assert_eq!((oldest(&history, b"2"), oldest(&history, b"499")), (2, 1));
-    }
-
-    #[test]
-    fn a_version_that_is_read_outlasts_a_rewrite_until_its_grace_ends() {
-        let mut history = History::default();
-        add(&mut history, b"quiet", 2, 1);
-        add(&mut history, b"read", 3, 1);
-        add_while_read(&mut history, b"read", 4, SIZE, None, 3);
-        add_while_read(&mut history, b"quiet", 5, 1, None, 3);
-        assert_eq!([oldest(&history, b"quiet"), oldest(&history, b"read")], [1, 3]);
-        let end = history.next_end_of_grace().unwrap();
-        history.trim(|| end, |_, _| true);
-        assert_eq!([oldest(&history, b"quiet"), oldest(&history, b"read")], [1, 4]);
-        assert_eq!((history.kept, history.next_end_of_grace()), (2, None));
-    }
-
-    #[test]
-    fn a_grace_stays_within_two_copies_and_the_memory_limit() {
-        for (limit, most) in [(None, MOST_KEPT + 2 * SIZE), (Some((SIZE * PAGE_SIZE) as u64), SIZE)] {
-            let mut history = History::default();
-            for index in 2..200 {
-                add_while_read(&mut history, b"read", index, 1000, limit, 1);
-                add_while_read(&mut history, b"busy", index, 1, limit, 1);
-                assert!(history.kept <= most + 200);
-                assert_eq!(oldest(&history, b"read") == 1, (index as usize - 1) * 1000 <= most);
-            }
-            assert!(history.kept <= MOST_KEPT);
-        }
-    }
-
-    #[test]
-    fn many_changes_of_few_pages_are_listed() {
-        let mut history = History::default();
-        (2..5000).for_each(|index| add(&mut history, b"a", index, 2));
-        assert_eq!(history.get(b"a").unwrap().changed(1), Some(vec![1, 2]));
-    }
-
-    #[test]
-    fn a_busy_database_does_not_evict_the_versions_of_a_quiet_one() {
-        let mut history = History::default();
-        for index in 1..1000 {
-            add(&mut history, b"quiet", 2 * index, 1);
-            add(&mut history, b"busy", 2 * index + 1, 100);
-            assert!(history.kept <= MOST_KEPT);
-        }
-        assert_eq!(history.get(b"quiet").unwrap().oldest, 1);
-    }
-}
+mod tests;

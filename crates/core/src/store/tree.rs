@@ -172,6 +172,20 @@ impl Tree {
         !(keeps_shape && positions.all(|position| is_in_memory(&self.root, height, position)))
     }
 
+    /// Returns the memory, in pages, of the pages and nodes that have changed at the log index `since` or later.
+    pub(super) fn resident(&self, since: u64) -> usize {
+        /// A node takes half a page.
+        fn halves(entry: &Entry, since: u64) -> usize {
+            match &entry.place {
+                _ if entry.changed < since => 0,
+                Place::Node(children) => 1 + children.iter().map(|child| halves(child, since)).sum::<usize>(),
+                Place::Page(_) => 2,
+                Place::Hole | Place::Stored { .. } => 0,
+            }
+        }
+        halves(&self.root, since).div_ceil(2)
+    }
+
     /// Returns true if the page at `position` is in memory, and no other tree or transaction shares it.
     pub(super) fn owns(&self, position: u64) -> bool {
         let leaf = (1..=self.height())

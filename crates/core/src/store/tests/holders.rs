@@ -18,6 +18,8 @@ pub(super) struct Holders {
     /// For each database, the version that the simulated SQLite extension last read: the id of the database's change history,
     /// the log index, and the checksum.
     versions: [(u64, u64, u64); NAMES.len()],
+    /// For each database, a read that stays at its first version for as long as the store keeps that.
+    reports: [Option<Report>; NAMES.len()],
 }
 
 #[derive(Default)]
@@ -26,6 +28,50 @@ struct Backup {
     stamps: Vec<Stamp>,
     /// The backup in progress, if any: the database state that it will copy, and the expected content of that state.
     running: Option<(Pin, Stamps)>,
+}
+
+/// A read of the extension whose connection has told the store its version.
+pub(super) struct Report {
+    _connection: Connection,
+    lineage: u64,
+    index: u64,
+}
+
+impl Report {
+    pub(super) fn begin(member: &Member, database: usize) -> Self {
+        let (store, name, index) = (&member.store, NAMES[database], member.applied);
+        let connection = Connection::open(store, name);
+        connection.note_read_version(index);
+        Self {
+            _connection: connection,
+            lineage: store.open_history(name).unwrap().0,
+            index,
+        }
+    }
+
+    /// Returns false if the store has lost the version.
+    pub(super) fn check(&self, store: &Store, database: usize, log: &Log) -> bool {
+        store.open_history(NAMES[database]).unwrap().0 == self.lineage
+            && check_version(store, database, self.index, log)
+    }
+}
+
+/// Compares the first pages of an earlier version with `log`. Returns false if the store refuses them.
+pub(super) fn check_version(store: &Store, database: usize, index: u64, log: &Log) -> bool {
+    let (name, expected) = (NAMES[database], &log.at(index).after[database]);
+    if index < store.open_history(name).unwrap().1 {
+        return false;
+    }
+    let fetch = store.fetch(name, index, 1, expected.len().min(300) as u32);
+    assert_eq!(fetch.is_some(), store.version_checksum(name, index).is_some());
+    let Some(fetch) = fetch else {
+        note("skipped version");
+        return false;
+    };
+    for (number, stamp) in pages_in(&mut Reader(&bytes_of(store, &fetch).unwrap())) {
+        assert_eq!(stamp, expected[number as usize - 1], "page {number} of version {index}");
+    }
+    true
 }
 
 /// Reads pages in the layout of a PAGES response.
@@ -169,14 +215,18 @@ impl Member {
     /// last saw, and asks which pages have changed since. Both answers are checked against `log`. On database 0 the client is a
     /// worker, which may be refused a page that has changed.
     pub(super) fn follow(&mut self, database: usize, log: &Log) {
-        let (store, name) = (&self.store, NAMES[database]);
         let is_worker = database == 0;
+        let report = self.holders.reports[database].as_ref();
+        if !is_worker && !report.is_some_and(|it| it.check(&self.store, database, log)) {
+            self.holders.reports[database] = Some(Report::begin(self, database));
+        }
+        let (store, name) = (&self.store, NAMES[database]);
         let (lineage, oldest) = store.open_history_for(name, !is_worker).unwrap();
         let checksum = store.version_checksum(name, self.applied).unwrap();
         let version = (lineage, self.applied, checksum);
         let (known, since, known_checksum) = std::mem::replace(&mut self.holders.versions[database], version);
         let (then, now) = (&log.at(since).after[database], &log.at(self.applied).after[database]);
-        if known != lineage || since < oldest {
+        if known != lineage || since < oldest || !(is_worker || check_version(store, database, since, log)) {
             return;
         }
         match store.version_checksum(name, since) {

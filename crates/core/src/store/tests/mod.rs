@@ -9,6 +9,7 @@ mod holders;
 mod lone_damage;
 mod member;
 mod model;
+mod reports;
 mod space;
 mod transfers;
 mod world;
