@@ -112,6 +112,7 @@ func (c *connector) start(ctx context.Context) (*session, error) {
 			return nil, err
 		}
 	}
+	opened.hasTemporarySetup = opened.hasTemporaryState()
 	return opened, nil
 }
 

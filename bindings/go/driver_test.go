@@ -98,7 +98,6 @@ func TestThePoolKeepsNoConnectionWithoutItsSetup(t *testing.T) {
 	ctx, cancel := context.WithTimeout(background, 200*time.Millisecond)
 	defer cancel()
 	is(t, errorOf(db.ExecContext(ctx, "INSERT INTO t "+numbers+"SELECT count(*) FROM n")), context.DeadlineExceeded)
-	is(t, db.Ping(), dqlitepy.ErrSettingsLost)
 	equal(t, one(db, "SELECT * FROM mine"), int64(7))
 }
 

@@ -27,6 +27,7 @@ static dqlitepy_completion absolute_uri(const char *uri) {
 
 static dqlitepy_completion open_session(const char *uri) {
 	dqlitepy_handle session = 0;
+	dqlitepy_print_warnings(0);
 	int code = dqlitepy_open(uri, &session);
 	if (code == DQLITEPY_OK) code = dqlitepy_session_set_column_info(session, 1);
 	dqlitepy_completion done = ended(code, session);
@@ -54,6 +55,14 @@ static int in_transaction(dqlitepy_handle session) {
 	int inside = 0;
 	dqlitepy_session_in_transaction(session, &inside);
 	return inside;
+}
+
+static int has_temporary_state(dqlitepy_handle session) {
+	int flags = 0;
+	char *saved = NULL;
+	dqlitepy_session_state(session, &flags, &saved);
+	dqlitepy_free(saved);
+	return flags & DQLITEPY_STATE_TEMPORARY;
 }
 
 static int is_read(_GoString_ sql) {
@@ -132,8 +141,10 @@ type session struct {
 	number C.uint64_t
 	// Whether the session's node has stopped.
 	isDead bool
-	// Whether the session has lost state, such as a temporary view, with its connection to the leader.
+	// Whether the session may have lost state, such as a temporary view, with its connection to the leader.
 	hasLostSettings bool
+	// Whether the connector's setup has left such state.
+	hasTemporarySetup bool
 }
 
 // absolute returns a URI that keeps its meaning after os.Chdir.
@@ -234,6 +245,8 @@ func (s *session) failure(ctx context.Context, done C.dqlitepy_completion) *Erro
 	switch err.Code {
 	case ErrInterrupted, ErrTransactionLost, ErrUnknown:
 		err.cause = ctx.Err()
+		// A cancellation can end the connection, and only the next call would report that loss.
+		s.hasLostSettings = s.hasLostSettings || (err.cause != nil && s.hasTemporarySetup)
 	case ErrShutdown, ErrStopped:
 		s.isDead = true
 	case ErrSettingsLost:
@@ -256,6 +269,8 @@ func failure(done C.dqlitepy_completion) *Error {
 func isRead(query string) bool { return C.is_read(query) != 0 }
 
 func (s *session) inTransaction() bool { return C.in_transaction(s.handle) != 0 }
+
+func (s *session) hasTemporaryState() bool { return C.has_temporary_state(s.handle) != 0 }
 
 func (s *session) mayRepeat(attempts int, elapsed time.Duration) bool {
 	return C.may_repeat(s.handle, C.uint(attempts), C.uint64_t(elapsed.Milliseconds())) != 0

@@ -74,7 +74,9 @@ def test_the_sample_of_the_guide(run, folder, address, tmp_path):
 def test_a_worker_reads_in_its_own_process(run, program, address, tmp_path):
     with serving_reads(tmp_path, address) as uri:
         # The library lends its own stacks to Go's threads under this limit.
-        assert run("sh", "-c", 'ulimit -s 2048 && exec "$@"', "sh", *program("reads"), uri, str(READS)) == f"{7 * READS}\n"
+        command = ["sh", "-c", 'ulimit -s 2048 && exec "$@" 2>&1', "sh", *program("reads"), uri, str(READS)]
+        warning, total = run(*command, DQLITEPY_WEIGHT="1").splitlines()
+    assert warning.startswith("libdqlitepy: warning: DQLITEPY_WEIGHT has no effect") and total == str(7 * READS)
 
 
 @pytest.mark.needs(go.SQLITE3)

@@ -30,6 +30,7 @@ const C = {
   closeNow: declare("int dqlitepy_session_close(handle session)"),
   setForeignKeys: declare("int dqlitepy_session_set_foreign_keys(handle session, int mode)"),
   mayRepeat: declare("int dqlitepy_session_may_repeat(handle, unsigned int attempts, uint64_t ms, _Out_ int *repeat)"),
+  printWarnings: declare("int dqlitepy_print_warnings(int is_reserved)"),
   shutdown: declare("int dqlitepy_shutdown()"),
   lastError: declare("void *dqlitepy_last_error()"),
   codeName: declare("const char *dqlitepy_code_name(int code)"),
@@ -92,6 +93,9 @@ const hooks = isMainThread
       closeQueue: library.symbol("dqlitepy_queue_close"),
       closeSession: library.symbol("dqlitepy_session_close"),
     };
+
+// Node.js keeps descriptor 2 for stderr, although it sets FD_CLOEXEC there.
+check(C.printWarnings(1));
 
 const queue = output<bigint>(C.queueOpen, QUEUE_CAPACITY);
 hooks?.add(koffi.node.env, hooks.closeQueue, queue);

@@ -77,7 +77,9 @@ console.log(sum);
 def test_a_worker_reads_in_its_own_process(app, address, tmp_path):
     (app / "reader.js").write_text(READER)
     with serving_reads(tmp_path, address) as uri:
-        assert run("node", app / "reader.js", uri, str(READS), cwd=tmp_path) == f"{7 * READS}\n"
+        command = ["sh", "-c", 'DQLITEPY_WEIGHT=1 exec "$@" 2>&1', "sh", "node", app / "reader.js", uri, str(READS)]
+        warning, total = run(*command, cwd=tmp_path).splitlines()
+    assert warning.startswith("libdqlitepy: warning: DQLITEPY_WEIGHT has no effect") and total == str(7 * READS)
 
 
 @pytest.mark.needs("better-sqlite3")

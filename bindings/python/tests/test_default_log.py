@@ -1,4 +1,4 @@
-"""After open(), the library's warnings reach stderr until the program calls log_to."""
+"""After open() or register_vfs(), the library's warnings reach stderr until the program calls log_to."""
 
 import pytest
 from support import free_address, python, run_python, wait_until
@@ -22,6 +22,8 @@ def cause_warning():
 CASES = {
     "open": ("start(); sys.stderr = io.StringIO(); cause_warning()", True, False),
     "no open": ("cause_warning()", False, False),
+    "register_vfs": ("db.register_vfs(); cause_warning()", True, False),
+    "child of register_vfs": ("db.register_vfs(); os.wait() if os.fork() else cause_warning()", True, False),
     "log_to first": ("db.log_to(logging.getLogger()); start(); cause_warning()", False, True),
     "log_to later": ("start(); db.log_to(logging.getLogger()); cause_warning()", False, True),
     "dropped": ("db.log_to(None); start(); cause_warning()", False, False),
@@ -50,17 +52,10 @@ def test_a_full_stderr_does_not_block_the_exit(address, tmp_path):
     assert run_python(PRELUDE + program, address, tmp_path / "data", free_address())[0] == 0
 
 
-@pytest.mark.parametrize(
-    "first",
-    [
-        pytest.param("pass", marks=pytest.mark.xfail(strict=True, raises=AssertionError, reason="docs/reference/dangers.md")),
-        "db.log_to(None)",
-    ],
-)
-def test_open_keeps_a_callback_of_the_c_api(address, tmp_path, first):
+def test_open_keeps_a_callback_of_the_c_api(address, tmp_path):
     own = "own = db.monitoring._Callback(print); db._library.lib.dqlitepy_set_log_callback(own, None)"
-    program = f"{first}; {own}; start(); cause_warning()"
-    assert "RECURSIVE" in run_python(PRELUDE + program, address, tmp_path / "data", free_address())[1]
+    _, out, err = run_python(f"{PRELUDE}{own}; start(); cause_warning()", address, tmp_path / "data", free_address())
+    assert ("RECURSIVE" in out, err) == (True, "")
 
 
 @pytest.mark.parametrize("imports", ["", "import libdqlitepy"], ids=["late import", "early import"])

@@ -14,6 +14,7 @@ def register_vfs() -> None:
     """Lets the standard sqlite3 module open replicated databases (docs/using/extension.md). Further calls do nothing.
 
     Call it before sqlite3.connect. It raises sqlite3.NotSupportedError if this Python's SQLite cannot load extensions.
+    From then on the library's warnings go to stderr, unless the program calls log_to.
     """
     # Imported here, because the driver also works in a Python that was built without the module.
     import _sqlite3  # noqa: PLC0415
@@ -21,6 +22,7 @@ def register_vfs() -> None:
 
     if sqlite3.sqlite_version_info < (3, 37):
         raise sqlite3.NotSupportedError(f"dqlitepy needs SQLite 3.37 or later, and this Python has {sqlite3.sqlite_version}")
+    _library.check(_library.lib.dqlitepy_print_warnings(0))
     if hasattr(sqlite3.Connection, "load_extension"):
         with closing(sqlite3.connect(":memory:")) as loader:
             loader.enable_load_extension(True)

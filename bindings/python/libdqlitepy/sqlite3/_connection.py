@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 from libdqlitepy._binding.causes import add_cause, ask, require_replicated
 from libdqlitepy._binding.extension import register_vfs
 from libdqlitepy._quoting import quoted_identifier
-from libdqlitepy.monitoring import _print_warnings
 from libdqlitepy.sqlite3._backup_target import BackupTarget
 from libdqlitepy.sqlite3._transactions import Transactions
 from libdqlitepy.sqlite3._uri import IN_MEMORY, Name, uri_of
@@ -184,7 +183,6 @@ def _split(database: Name, arguments: tuple[Any, ...], keys: dict[str, Any]) -> 
     options |= {name: keys.pop(name) for name in (*_OPTIONS, "autocommit") if name in keys}
     uri = uri_of(database, keys)
     options["uri"] = True
-    _print_warnings()
     return uri, options
 
 
