@@ -117,7 +117,7 @@ class BlockingCursor(BaseCursor):
                 statement.target = complete(connection._ask, target_of(statement))
             batch = Batch(statement)
             if type(sets) in (list, tuple):
-                batch.unsent = statement.all_values(sets)
+                batch.has_unsent = statement.set_batch(sets)
             else:
                 self._collect(batch, sets)
             self._use(self._reset)  # the iterator may have used this cursor
@@ -135,7 +135,8 @@ class BlockingCursor(BaseCursor):
                     if batch.failure:
                         break
                     connection._batch = batch
-                    batch.unsent.append(batch.statement.values(parameters))
+                    batch.statement.add_set(parameters)
+                    batch.has_unsent = True
             finally:
                 connection._batch = outer
         finally:
