@@ -269,9 +269,8 @@ unsafe extern "C" fn glue_doubt_log_peers(id: u64, addresses: *const *const c_ch
     });
 }
 
-/// Reads the record of the members' startups (the file `starts`) into `bytes`. Returns false if the file is missing, unreadable or
+/// Reads the record of the members' tokens (the file `starts`) into `bytes`. Returns false if the file is missing, unreadable or
 /// not exactly `size` bytes long.
-/// False: the file of the starts is missing, unreadable or of another size.
 ///
 /// # Safety
 /// `dir` is NUL-terminated, and `bytes` has room for `size` bytes.
@@ -289,8 +288,7 @@ unsafe extern "C" fn glue_starts_read(dir: *const c_char, bytes: *mut u8, size: 
     }
 }
 
-/// Atomically and durably replaces the file `starts`, which records the members' startups. Returns false on failure.
-/// Replaces that file durably.
+/// Atomically and durably replaces the file `starts`, which records the members' tokens. Returns false on failure.
 ///
 /// # Safety
 /// `dir` is NUL-terminated, and `bytes` points to `size` bytes.
@@ -301,6 +299,7 @@ unsafe extern "C" fn glue_starts_write(dir: *const c_char, bytes: *const u8, siz
     let write = || {
         let log = RunningLog::of(dir);
         let mut written = log.as_ref().map(|log| log.starts.lock());
+        log.as_ref().map_or(Ok(()), |log| log.may_change())?;
         replace(dir, STARTS, bytes).map(|()| written.iter_mut().for_each(|it| **it = Some(bytes.to_vec())))
     };
     matches!(catch_unwind(write), Ok(Ok(())))

@@ -6,10 +6,15 @@
  */
 #include "damage.h"
 
+#include <string.h>
+
 #include "raft/configuration.h"
 #include "raft/log.h"
 #include "raft/membership.h"
 #include "raft/replication.h"
+
+/* The file `starts` has a word of flags, this many own tokens, as many pairs of a peer's id and token, and a checksum. */
+enum { KEPT_TOKENS = (GLUE_STARTS_SIZE / sizeof(uint64_t) - 2) / 3 };
 
 /* The part of a data directory that `struct disk` lacks. */
 struct directory {
@@ -31,6 +36,7 @@ static struct copy {
 	bool exists;
 	struct disk disk;
 	struct directory directory;
+	const struct process *run; /* of which the copy was made */
 } copies[MOST_NODES + 1];
 
 static struct node *victim;
@@ -288,54 +294,67 @@ static void *duplicate(void *bytes, size_t used, size_t size)
 	return copy;
 }
 
-static bool has_token(const struct directory *directory, uint64_t token)
+/* Returns the token of `node` in the file `starts` of `peer`, or 0. */
+static uint64_t stored_token(const struct node *peer, const struct node *node)
 {
-	bool found = token == 0;
-	for (size_t i = 0; i < sizeof directory->starts.words / sizeof token; i++) {
-		found |= directory->starts.words[i] == token;
+	const uint64_t *words = directories[peer->id].starts.words;
+	for (size_t i = 1 + KEPT_TOKENS; i < 1 + 3 * KEPT_TOKENS; i += 2) {
+		if (words[i] == node->id) {
+			return words[i + 1];
+		}
 	}
-	return found;
+	return 0;
 }
 
-/* Greetings rely on the order within a connection, and on members that remember a start after the copy. */
+/* Greetings rely on the order within a connection, and on members that remember a token from after the copy. */
 static bool is_detectable(const struct node *node, const struct directory *copy)
 {
 	bool is = settings.loss + settings.delay + settings.duplication == 0;
 	EACH_NODE(other)
 	{
-		is &= other == node || (other->release == CURRENT && other->process != NULL && other->process->glue.rules != NULL &&
-					!has_token(copy, glue_rules_greeting_for(other->process->glue.rules, node->id).yours));
+		is &= other == node || (other->release == CURRENT && other->process != NULL && stored_token(other, node) > copy->starts.words[1]);
 	}
 	return is;
 }
 
-void copy_or_set_back(struct node *node)
+bool copy_directory(struct node *node, const struct process *run)
 {
 	struct copy *copy = &copies[node->id];
 	size_t count = node->disk.last + 1;
-	if (!may_damage(node) || !directories[node->id].has_starts) {
-		return;
+	if (copy->exists || !may_damage(node) || !directories[node->id].has_starts || settings.nodes != settings.voters) {
+		return false;
 	}
-	if (!copy->exists) {
-		*copy = (struct copy){ true, node->disk, directories[node->id] };
-		copy->disk.entries = duplicate(copy->disk.entries, count * sizeof(struct stored_entry), MOST_ENTRIES * sizeof(struct stored_entry));
-		copy->directory.checksums = duplicate(copy->directory.checksums, count * sizeof(uint64_t), MOST_ENTRIES * sizeof(uint64_t));
-	} else if (is_detectable(node, &copy->directory) && node->id <= settings.voters && settings.nodes == settings.voters) {
-		trace_milestone(node, "FAULT: the directory is set back to entry %" PRIu64, copy->disk.last);
-		reach(SET_BACK);
-		node->disk = copy->disk;
-		directories[node->id] = copy->directory;
-		copy->exists = false;
-		victim = node;
-		hides_set_back = true;
-		node->was_set_back = true;
-	}
+	*copy = (struct copy){ true, node->disk, directories[node->id], run };
+	copy->disk.entries = duplicate(copy->disk.entries, count * sizeof(struct stored_entry), MOST_ENTRIES * sizeof(struct stored_entry));
+	copy->directory.checksums = duplicate(copy->directory.checksums, count * sizeof(uint64_t), MOST_ENTRIES * sizeof(uint64_t));
+	return true;
+}
+
+bool may_set_back(const struct node *node)
+{
+	return copies[node->id].exists && may_damage(node) && is_detectable(node, &copies[node->id].directory);
+}
+
+void set_directory_back(struct node *node, const struct process *run)
+{
+	struct copy *copy = &copies[node->id];
+	trace_milestone(node, "FAULT: the directory is set back to entry %" PRIu64, copy->disk.last);
+	reach(run == copy->run ? SET_BACK_IN_RUN : SET_BACK);
+	node->disk = copy->disk;
+	directories[node->id] = copy->directory;
+	copy->exists = false;
+	victim = node;
+	hides_set_back = true;
+	node->was_set_back = true;
 }
 
 /* ---- stand-ins for src/engine/doubt_files.rs ---- */
 
 bool glue_doubt_mark(const char *dir, const char *reason, bool lost_term)
 {
+	if (strstr(reason, "set back") != NULL && !here->was_set_back) {
+		violation("needless doubt: node %" PRIu64 " has its own directory, but says: %s", here->id, reason);
+	}
 	store_members(here);
 	tell_members(here);
 	hides_set_back &= here != victim || !lost_term;

@@ -23,8 +23,12 @@ void examine_disk(struct node *node);
 
 /* Damages the disk, unless another one is not repaired yet. Only the next start notices. */
 void damage_disk(struct node *node);
-/* Copies the directory of a node that has crashed, or sets it back to that copy. */
-void copy_or_set_back(struct node *node);
+/* `run` is the node's last process. False: the node has a copy already, or may not get one now. */
+bool copy_directory(struct node *node, const struct process *run);
+/* True: the node has a copy, and all its peers would recognize it. */
+bool may_set_back(const struct node *node);
+/* Replaces the directory of a node that has crashed with its copy. */
+void set_directory_back(struct node *node, const struct process *run);
 
 /* True: a member in doubt waits for the log of a non-voter, which never stands for election. Only a recovery ends that. */
 bool needs_recovery(void);

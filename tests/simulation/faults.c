@@ -157,11 +157,30 @@ static void damage(struct node *node)
 	}
 }
 
+static void set_back_when_detectable(void *data, uint64_t tries)
+{
+	struct node *node = data;
+	const struct process *run = node->process;
+	if (faults_have_ended || tries == 0) {
+		return;
+	}
+	if (run == NULL || !may_set_back(node)) {
+		in_world(between(1, 200 * MS), set_back_when_detectable, node, tries - 1);
+		return;
+	}
+	crash(node);
+	set_directory_back(node, run);
+}
+
+/* An image of a disk is made after a crash, or while the node runs. */
 static void set_back(struct node *node)
 {
-	if (node->process != NULL) {
+	const struct process *run = node->process;
+	if (run != NULL && chance(300)) {
 		crash(node);
-		copy_or_set_back(node);
+	}
+	if (run != NULL && copy_directory(node, run)) {
+		in_world(fault_duration(), set_back_when_detectable, node, 100);
 	}
 }
 
@@ -245,6 +264,9 @@ void start_faults(void)
 	for (unsigned i = 0; i < kind_count; i++) {
 		bool is_of_network = i == 0 || (i > 1 && chance(300));
 		kinds[i] = is_of_network ? of_network[below(sizeof of_network / sizeof(fault))] : of_nodes[below(sizeof of_nodes / sizeof(fault))];
+	}
+	if (settings.has_copies) {
+		kinds[kind_count - 1] = set_back;
 	}
 	if (kind_count < MOST_KINDS && chance(250)) {
 		kinds[kind_count++] = of_disks[below(sizeof of_disks / sizeof(fault))];

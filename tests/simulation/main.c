@@ -54,7 +54,7 @@ static void draw_settings(void)
 static void create_cluster(void)
 {
 	struct raft_configuration members;
-	unsigned earlier = settings.is_calm || chance(750) ? 0 : 300;
+	unsigned earlier = settings.is_calm || settings.has_copies || chance(750) ? 0 : 300;
 	configurationInit(&members);
 	EACH_NODE(node)
 	{
@@ -103,6 +103,12 @@ static void simulate(uint64_t seed)
 	settings.file_mode = 500 * (unsigned)below(3);
 	settings.has_files = (has_always_files || seed % 8 == 7) && !settings.has_pages;
 	settings.refusals = settings.has_files && chance(300) ? (unsigned)between(2, 50) : 0;
+	settings.has_copies = seed % 32 == 24 && !settings.has_readers && !settings.has_pages && !settings.has_files;
+	if (settings.has_copies) {
+		/* damage.c sets no directory back unless the peers can notice it. */
+		settings.nodes = settings.voters;
+		settings.loss = settings.duplication = settings.delay = 0;
+	}
 	create_cluster();
 	start_clients();
 	/* Only in some runs, because the checks of leases need clusters that come to rest. */

@@ -88,6 +88,7 @@ struct settings {
 	unsigned aim;			   /* per mille of the moments */
 	bool has_instances; /* the programs are those of `run --one-instance` */
 	bool has_files;	   /* the nodes have the real log store */
+	bool has_copies; /* directories are set back often */
 	unsigned refusals; /* per mille of its writes */
 	bool has_replay;    /* some sessions replay their transactions */
 	bool has_databases; /* the programs use several, in all read modes */
@@ -298,6 +299,7 @@ bool has_recovered(micros since);
 	X(WRITE_MISPLACED, "write misplaced by a disk") \
 	X(DAMAGE_FOUND, "damage found by a start") \
 	X(SET_BACK, "directory set back") \
+	X(SET_BACK_IN_RUN, "directory set back to a copy of the same run") \
 	X(DOUBT_CAUGHT_UP, "doubt ended by a leader") \
 	X(DOUBT_HEARD_ALL, "doubt ended without a leader") \
 	X(RESET, "connection reset") \

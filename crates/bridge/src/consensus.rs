@@ -507,11 +507,20 @@ with_rules! {
     fn glue_rules_take_greeting(rules, from: u64, greeting: &Greeting) -> bool {
         rules.starts.take(from, *greeting)
     }
-    // False: the file is up to date.
-    fn glue_rules_starts_to_store(rules, bytes: &mut [u8; STORED_SIZE]) -> bool {
-        rules.starts.to_store().map(|content| *bytes = content).is_some()
+    fn glue_rules_renew_token(rules, last_index: u64, now: u64) -> bool {
+        rules.starts.renew(last_index, now)
     }
-    fn glue_rules_starts_stored(rules) {
-        rules.starts.note_stored();
+    fn glue_rules_has_stored_token(rules) -> bool {
+        rules.starts.has_stored_token()
+    }
+    // False: the file is up to date, or being written. `bytes` is unchanged then.
+    fn glue_rules_begin_starts_write(rules, bytes: *mut u8) -> bool {
+        // SAFETY: the glue passes a buffer of STORED_SIZE bytes, which another thread reads only during a write.
+        let copy = |content| unsafe { bytes.cast::<[u8; STORED_SIZE]>().write(content) };
+        rules.starts.begin_write().map(copy).is_some()
+    }
+    // True: the peers need a greeting.
+    fn glue_rules_end_starts_write(rules, has_succeeded: bool) -> bool {
+        rules.starts.end_write(has_succeeded)
     }
 }

@@ -1,32 +1,35 @@
 //! Detects that a member's directory was rolled back to an earlier copy (docs/internals/adr/0020).
 //!
-//! Each time a member starts, it creates a unique *token*, which it and the other members store. If a peer remembers a token that
-//! the member's directory lacks, the directory is a copy from before that startup.
+//! A member creates a unique *token* at each start, and once a minute while its log grows. It and the other members store that
+//! token. If a peer remembers a token that the member's directory lacks, the directory is a copy from before that token.
 
-/// The maximum number of stored tokens of this member, and also the maximum number of peers whose last token is stored. A token
-/// is the unique id of one startup of a member.
+use crate::variation::{self, keeps, tunable};
+
+/// The maximum number of stored tokens of this member, and also the maximum number of peers whose last token is stored.
 const KEPT: usize = 32;
-/// The number of random low bits in a token, the unique id of one startup of a member. The higher bits count that member's
-/// startups. The value 0 stands for no token.
+/// The number of random low bits in a token. The higher bits count the member's tokens, and suffice for 31 years of writes.
+/// The value 0 stands for no token.
 const RANDOM_BITS: u32 = 24;
 const LAST_NUMBER: u64 = (1 << 24) - 1;
+/// The least time between two tokens of one run, in tenths of a second. Each token costs every member a small synced file.
+const RENEWAL_TENTHS: usize = 600;
 
 const WORDS: usize = 3 * KEPT + 2;
 /// The size in bytes of the file `starts`. It holds 64-bit words: flags, this member's tokens, each peer's id and token, and a
-/// checksum. A token is the unique id of one startup of a member.
+/// checksum.
 pub const STORED_SIZE: usize = 8 * WORDS;
 
-/// The message in which two members exchange tokens. A token is the unique id of one startup of a member. If a peer remembers a
-/// token of this member that this member does not know, then this member's data directory was restored from an old copy.
+/// The message in which two members exchange tokens. If a peer remembers a token of this member that this member does not know,
+/// then this member's data directory was restored from an old copy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(C)]
 pub struct Greeting {
-    /// The unique number (*token*) that identifies the sender's latest startup, or 0 until the sender has stored it on disk.
+    /// The newest token that the sender has stored on disk since its start, or 0.
     pub mine: u64,
-    /// The token (a unique number) that the receiver created at its latest startup, as far as the sender knows.
+    /// The receiver's newest token, as far as the sender knows.
     pub yours: u64,
-    /// The value of `yours` in the last greeting from the receiver. It is a token: the unique id of one of the sender's startups.
-    /// By echoing it, the sender confirms that it has checked this token against its data directory.
+    /// The value of `yours` in the last greeting from the receiver. By echoing it, the sender confirms that it has checked this
+    /// token against its data directory.
     ///
     /// The receiver keeps that token until it gets this confirmation, and only then replaces it with `mine`. Replacing it earlier
     /// could hide that the sender's directory was restored from an old copy.
@@ -37,44 +40,66 @@ pub struct Greeting {
 struct Peer {
     id: u64,
     token: u64,
-    /// The value of `Greeting::yours` in the peer's last greeting. It is a token: the unique id of one of this member's startups.
-    /// This member has checked it against its data directory. This field is kept only in memory.
+    /// The value of `Greeting::yours` in the peer's last greeting. This member has checked it against its data directory. This
+    /// field is kept only in memory.
     checked: u64,
 }
 
 #[derive(Default)]
 pub struct Starts {
     /// True if the data directory had no log when the file `starts` was created, for example after a wipe. A peer may then
-    /// remember a startup of this member from before the wipe, and name it in its first message. This member has no record of
-    /// that startup, but does not conclude that its directory was restored from an old copy.
+    /// remember a token of this member from before the wipe, and name it in its first message. This member has no record of
+    /// that token, but does not conclude that its directory was restored from an old copy.
     began_empty: bool,
-    /// The unique ids (tokens) of this member's recent startups, newest first.
+    /// This member's largest tokens, in descending order.
     own: [u64; KEPT],
-    /// The unique id (token) of each other member's last known startup. The member that was heard from most recently is first.
+    /// Each other member's last known token. The member that was heard from most recently is first.
     peers: [Peer; KEPT],
-    current: u64,
-    /// True once `current` is on disk. `current` is the unique id of this startup, and is not sent to any peer until then.
-    current_is_stored: bool,
+    newest: u64,
+    /// The value of `newest` in the write that is under way.
+    writing: Option<u64>,
+    /// The newest token of this run that is on disk, or 0.
+    stored: u64,
+    /// The time in milliseconds and the log's last index when `newest` was created.
+    created_at: Option<(u64, u64)>,
     has_changed: bool,
 }
 
 impl Starts {
-    /// Loads the tokens (unique ids) of earlier startups from `stored`, the content of the file `starts`, and creates the token
-    /// for this startup. A damaged file counts as missing.
+    /// Loads the earlier tokens from `stored`, the content of the file `starts`, and creates the token for this start. A damaged
+    /// file counts as missing.
     pub fn begin(stored: &[u8], has_log: bool, random: u64) -> Self {
         let mut starts = Self::decode(stored).unwrap_or_else(|| Self {
             began_empty: !has_log,
             ..Self::default()
         });
-        let last = starts.own.iter().max().map_or(0, |token| token >> RANDOM_BITS);
-        starts.current = (last + 1).min(LAST_NUMBER) << RANDOM_BITS | (random % (1 << RANDOM_BITS));
-        starts.add_own(starts.current);
+        starts.create_token(random);
         starts
     }
 
+    /// Creates a token if the log has changed since the last one, and that is a minute old. Returns true if it has.
+    #[inline]
+    pub fn renew(&mut self, last_index: u64, now_ms: u64) -> bool {
+        let (time, index) = *self.created_at.get_or_insert((now_ms, last_index));
+        let is_due = last_index != index && now_ms.saturating_sub(time) >= 100 * tunable(RENEWAL_TENTHS) as u64;
+        if is_due {
+            self.created_at = Some((now_ms, last_index));
+            self.create_token(variation::random());
+        }
+        is_due
+    }
+
+    fn create_token(&mut self, random: u64) {
+        let last = self.own.iter().max().map_or(0, |token| token >> RANDOM_BITS);
+        self.newest = (last + 1).min(LAST_NUMBER) << RANDOM_BITS | (random % (1 << RANDOM_BITS));
+        self.add_own(self.newest);
+    }
+
+    /// Drops the smallest token, so that `knows` recognizes each dropped one. 0.10 has stored them in the order of their arrival.
     fn add_own(&mut self, token: u64) {
-        self.own.rotate_right(1);
-        self.own[0] = token;
+        self.own.sort_unstable_by(|a, b| b.cmp(a));
+        self.own[KEPT - 1] = self.own[KEPT - 1].max(token);
+        self.own.sort_unstable_by(|a, b| b.cmp(a));
         self.has_changed = true;
     }
 
@@ -85,27 +110,31 @@ impl Starts {
     pub fn greeting_for(&self, id: u64) -> Greeting {
         let peer = self.peer(id).copied().unwrap_or_default();
         Greeting {
-            mine: if self.current_is_stored { self.current } else { 0 },
+            mine: if keeps("token_stored_first") {
+                self.stored
+            } else {
+                self.newest
+            },
             yours: peer.token,
             checked: peer.checked,
         }
     }
 
     fn knows(&self, token: u64) -> bool {
-        // The list is full, and the token is older than all of it.
-        let is_forgotten = self.own.iter().all(|own| token >> RANDOM_BITS < own >> RANDOM_BITS);
+        // The list is full, and the token is smaller than all of it.
+        let is_forgotten = token < self.own[KEPT - 1];
         token == 0 || self.own.contains(&token) || is_forgotten
     }
 
-    /// Returns true if this member's data directory was rolled back to an old copy: peer `from` remembers a startup of this
+    /// Returns true if this member's data directory was rolled back to an old copy: peer `from` remembers a token of this
     /// member that the directory has no record of. The caller must then record the possible loss of log entries in the `in-doubt`
     /// file, before it passes `greeting` to `take`.
     pub fn is_set_back(&self, from: u64, greeting: Greeting) -> bool {
         !self.knows(greeting.yours) && (self.peer(from).is_some() || !self.began_empty)
     }
 
-    /// Processes a `greeting` from peer `from`, and records the tokens that it contains. A token is the unique id of one startup
-    /// of a member. Returns true if the caller must send a `Greeting` back.
+    /// Processes a `greeting` from peer `from`, and records the tokens that it contains. Returns true if the caller must send a
+    /// `Greeting` back.
     pub fn take(&mut self, from: u64, greeting: Greeting) -> bool {
         if !self.knows(greeting.yours) {
             self.add_own(greeting.yours);
@@ -124,12 +153,18 @@ impl Starts {
         self.greeting_for(from) != before
     }
 
-    /// Returns the new content of the file `starts`, or None if nothing has changed. The file holds the unique ids of this
-    /// member's recent startups and of each peer's last startup. Call `note_stored` after writing the file.
-    pub fn to_store(&self) -> Option<[u8; STORED_SIZE]> {
-        if !self.has_changed {
+    /// Returns false until the first write of this run has succeeded.
+    pub fn has_stored_token(&self) -> bool {
+        self.stored != 0
+    }
+
+    /// Returns the new content of the file `starts`, or None if nothing has changed or a write is under way. Call `end_write`
+    /// after writing the file.
+    pub fn begin_write(&mut self) -> Option<[u8; STORED_SIZE]> {
+        if !self.has_changed || self.writing.is_some() {
             return None;
         }
+        (self.has_changed, self.writing) = (false, Some(self.newest));
         let peers = self.peers.iter().flat_map(|peer| [peer.id, peer.token]);
         let words = [u64::from(self.began_empty)].into_iter().chain(self.own).chain(peers);
         let sum = checksum(words.clone());
@@ -140,9 +175,11 @@ impl Starts {
         Some(bytes)
     }
 
-    pub fn note_stored(&mut self) {
-        self.has_changed = false;
-        self.current_is_stored = true;
+    /// Returns true if a new token has reached the disk, which the peers need to learn.
+    pub fn end_write(&mut self, has_succeeded: bool) -> bool {
+        let written = self.writing.take().filter(|_| has_succeeded);
+        self.has_changed |= !has_succeeded;
+        written.is_some_and(|token| std::mem::replace(&mut self.stored, token) != token)
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
