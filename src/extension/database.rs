@@ -85,6 +85,15 @@ impl Database {
             None => Arc::new(Self::new(settings)?),
         };
         let is_unused = |known: &Arc<Self>| Arc::strong_count(known) == 1;
+        let shares_access = |known: &Arc<Self>| Arc::ptr_eq(&known.access, &database.access) && !is_unused(known);
+        // The connector outlives the connections. If none is open, the new one may use a new cluster at the same addresses.
+        if database.settings.cluster.dir().is_none()
+            && is_unused(&database)
+            && !open.iter().any(shares_access)
+            && let Ok(connector) = database.access.connector(Instant::now())
+        {
+            connector.set_bound(false);
+        }
         let unused = open.iter().filter(|known| is_unused(known)).count();
         let surplus = (unused + 1).saturating_sub(MOST_UNUSED);
         open.extract_if(.., |known| is_unused(known))
@@ -208,6 +217,8 @@ impl Shared for Database {
     }
 
     fn keep_session(&self, session: Session) {
+        // An idle session has needed no search, which would have bound the connector.
+        session.connector().set_bound(true);
         let mut idle = IDLE.get().lock();
         idle.push_back((std::ptr::from_ref(self).addr(), session));
         let oldest = (idle.len() > MOST_IDLE).then(|| idle.pop_front());

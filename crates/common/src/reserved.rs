@@ -4,6 +4,8 @@
 pub const RESTORE_CLAIM: &str = "dqlitepy-restore-from";
 /// A part of the script that creates the claim.
 pub const CLAIM_SCHEMA: &str = "CREATE TABLE IF NOT EXISTS begun (name TEXT PRIMARY KEY)";
+/// The table in the leases' database that names the clusters from which a restore has filled this one. Backups leave that database out.
+pub const ANCESTORS: &str = "ancestors";
 
 const NAMES: [&str; 4] = [crate::lease::DATABASE, "dqlitepy-files", "dqlitepy-run", RESTORE_CLAIM];
 

@@ -450,6 +450,15 @@ impl Owners {
         }
     }
 
+    /// Returns `cluster` and all clusters from which it has got its data, also that of an earlier time.
+    pub fn with_all_ancestors(&self, cluster: ClusterId) -> Vec<ClusterId> {
+        let whole = |descent: &Descent| Descent {
+            is_rewound: false,
+            ..*descent
+        };
+        descent::ancestors(&Vec::from_iter(self.descents.iter().map(whole)), cluster)
+    }
+
     /// Returns the part of a cluster's succession that a restore reads. It lacks the owners that a later one has passed
     /// over by taking its data from an earlier one.
     pub fn lineage(&self, cluster: ClusterId) -> Succession {

@@ -21,7 +21,7 @@ use dqlitepy_common::secret::Secret;
 use dqlitepy_common::sql::quoted_text;
 
 use super::plan::Choice;
-use super::{files, first_start, folder, successor};
+use super::{ancestors, files, first_start, folder, successor};
 use crate::archive::{catalog, losses};
 use crate::clock::Time;
 use crate::cluster::connection::{Connection, text_rows};
@@ -374,6 +374,9 @@ fn restore(origin: &Origin, member: &Member<'_>, claim: &Session) -> Result<()> 
         }
     } else if member.needs_files && plan.choices.iter().any(|choice| choice.path.is_some()) {
         report_once(claim, "all files of --files")?;
+    }
+    if let Some(cluster) = cluster {
+        ancestors::record(store, plan.source, cluster, |database| open(member, database))?;
     }
     // This may be a drill, so the cluster starts. It gets no record of descent, so the store refuses its backups.
     if let Some(objection) = repetition.filter(|_| member.continuation.is_none()) {

@@ -1,5 +1,6 @@
 //! Chooses the states that a restore brings back, and fills a new cluster with them.
 
+pub mod ancestors;
 pub mod behind;
 pub mod files;
 pub mod first_start;

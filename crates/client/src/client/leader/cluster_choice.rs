@@ -2,7 +2,7 @@
 //!
 //! A host name in the client's address list may now point to a node of another cluster. The client can name the cluster id that
 //! it expects (*pin* it). Otherwise it picks the cluster that most listed nodes belong to (a *vote*), and stays with that
-//! cluster.
+//! cluster. `ancestry` says which other clusters a client may follow later.
 
 use std::time::{Duration, Instant};
 

@@ -2,6 +2,7 @@
 //! that of go-dqlite's connector, with an overall deadline and an error that lists each node's failure.
 
 use std::collections::VecDeque;
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::{self, Sender};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -98,6 +99,12 @@ impl Connector {
             expected,
         ));
         self
+    }
+
+    /// Says whether the connector has to stay with its last cluster, as it does once a session has used it. False lets the next
+    /// search accept another one. That is for an owner that keeps the connector beyond its connections.
+    pub fn set_bound(&self, is_bound: bool) {
+        self.dialer.contacts.is_bound.store(is_bound, Ordering::Relaxed);
     }
 
     /// Creates a connector that counts its work in `metrics`.

@@ -4,6 +4,7 @@
 //! of them exists.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
@@ -22,6 +23,8 @@ static BY_LIST: PerProcess<Mutex<HashMap<Vec<String>, Weak<Shared>>>> = PerProce
 pub(super) struct Roster {
     pub(super) cluster: ClusterId,
     pub(super) members: Vec<Member>,
+    /// False for an empty lone node on which no session is being opened. Such a node may still join another cluster.
+    pub(super) is_used: bool,
 }
 
 impl Roster {
@@ -62,6 +65,8 @@ pub(super) struct Contacts {
     pub(super) is_client: bool,
     /// The roster of this connector's last leader.
     own: Mutex<Option<Arc<Roster>>>,
+    /// True if the connector has to stay with the cluster of `own`.
+    pub(super) is_bound: AtomicBool,
     shared: Arc<Shared>,
 }
 
@@ -108,7 +113,15 @@ impl Contacts {
             .filter(|it| occupants.values().filter(|node| node.cluster != it.cluster).count() * 2 <= self.listed.len())
     }
 
+    /// Returns the cluster that this connector has used. Other connectors do not inherit it, so that a program can connect to a new
+    /// cluster at the same addresses.
+    pub(super) fn used_cluster(&self) -> Option<ClusterId> {
+        let cluster = self.own.lock().as_ref().map(|it| it.cluster);
+        cluster.filter(|_| self.is_bound.load(Ordering::Relaxed))
+    }
+
     pub(super) fn remember(&self, roster: Roster) {
+        self.is_bound.fetch_or(roster.is_used, Ordering::Relaxed);
         let roster = Arc::new(roster);
         *self.own.lock() = Some(Arc::clone(&roster));
         *self.shared.latest.lock() = Some(roster);
@@ -209,6 +222,7 @@ mod tests {
         Roster {
             cluster: cluster.id,
             members: vec![Member { id, address, role }],
+            is_used: true,
         }
     }
 

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use crate::client::connection::interrupt::WakeSlot;
 use crate::client::connection::queries::{Member, members};
 use crate::client::connection::{Broken, Conn};
+use crate::client::leader::ancestry;
 use crate::client::leader::cluster_choice::ClusterChoice;
 use crate::client::leader::contacts::{Roster, belongs};
 use crate::client::leader::dialer::Dialer;
@@ -107,6 +108,7 @@ impl Inquirer {
         let ours = self.dialer.local.as_ref().and_then(|it| it.cluster_id());
         match &node.leader {
             Some(leader) if leader == address || (is_listed && node.claims_to_lead) => {
+                self.check_ancestry(address, &node, deadline)?;
                 self.accept(conn, leader, &node, deadline).map(Answer::Leads)
             }
             // A node of another cluster must not count as a voter that answers.
@@ -121,6 +123,16 @@ impl Inquirer {
     /// Returns true if the user has named neither `address` nor a cluster id. Another cluster may have taken such an address.
     fn needs_proof(&self, address: &str) -> bool {
         self.dialer.contacts.is_client && !self.dialer.contacts.lists(address) && self.choice.pinned.is_none()
+    }
+
+    /// Fails if the leader at `address` has not continued the cluster that this connector has used. A data directory decides by itself.
+    fn check_ancestry(&self, address: &str, node: &Introduction, deadline: Instant) -> Result<()> {
+        match (self.dialer.contacts.used_cluster(), &node.identity) {
+            (Some(used), Some(leader)) if self.choice.expected.get().is_none() => {
+                ancestry::check(&self.dialer, address, leader, used, deadline)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Checks the cluster of the leader that advertises `address`.
@@ -157,7 +169,11 @@ impl Inquirer {
         Ok(Found {
             conn,
             address: address.to_owned(),
-            roster: cluster.map(|cluster| Roster { cluster, members }),
+            roster: cluster.map(|cluster| Roster {
+                cluster,
+                members,
+                is_used: self.opening.is_some() || !node.is_empty(),
+            }),
             hearsay: false,
         })
     }

@@ -1,5 +1,6 @@
 //! Finds the leader of a cluster, and asks it how much of the log is committed.
 
+mod ancestry;
 pub(super) mod cluster_choice;
 pub(super) mod connector;
 mod contacts;

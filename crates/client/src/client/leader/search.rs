@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use crate::client::connection::Conn;
 use crate::client::connection::interrupt::{Wake, WakeSlot};
 use crate::client::connection::queries::{Member, members};
+use crate::client::leader::ancestry::HAS_USED;
 use crate::client::leader::contacts::{belongs, is_same};
 use crate::client::leader::inquirer::{Answer, FOREIGN, Found, Inquirer};
 use crate::client::leader::introduction::UPGRADE_ADVICE;
@@ -222,8 +223,18 @@ impl<'a> Search<'a> {
         }
     }
 
-    fn note(&mut self, from: usize, denial: Denial) {
+    /// Returns true if the leader at `address` has said that its cluster does not continue the one that the connector has used.
+    fn is_stranger(&self, address: &str) -> bool {
+        let mut refused = self.candidates.iter().filter(|it| it.is_final && it.address == address);
+        refused.any(|it| it.why.as_ref().is_some_and(|why| why.message().contains(HAS_USED)))
+    }
+
+    fn note(&mut self, from: usize, mut denial: Denial) {
         self.asked -= 1;
+        // Only a leader can tell from which clusters its own was restored, so its answer counts for its followers too.
+        if denial.leader.as_ref().is_some_and(|it| self.is_stranger(it)) {
+            (denial.is_final, denial.leader, denial.members) = (true, None, None);
+        }
         let due = Instant::now() + pause(self.began.elapsed());
         let candidate = &mut self.candidates[from];
         candidate.due = Some(due);
@@ -325,6 +336,13 @@ impl<'a> Search<'a> {
                 kind,
                 format!("no usable leader found{votes}; tried {tried}. {UPGRADE_ADVICE}"),
             );
+        }
+        if saying(HAS_USED).is_some() && kind == Kind::Invalid {
+            return Error::invalid(format!(
+                "the wrong cluster answers; tried {}. What to do: if another project has taken the port, give each its own \
+                 address. If the cluster was replaced on purpose, open a new connection",
+                tried.join("; ")
+            ));
         }
         let mut refusals = self.candidates.iter().filter(|it| it.is_final).flat_map(|it| &it.why);
         if kind == Kind::Invalid && refusals.all(|why| why.kind() == Kind::Misuse) {

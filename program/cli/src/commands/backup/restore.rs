@@ -8,6 +8,7 @@ use dqlitepy_backup::clock::Time;
 use dqlitepy_backup::cluster::source::{Remote, Source};
 use dqlitepy_backup::format::codec::Identities;
 use dqlitepy_backup::format::names::ClusterId;
+use dqlitepy_backup::restore::ancestors;
 use dqlitepy_backup::restore::behind;
 use dqlitepy_backup::restore::files::{Missing, complete};
 use dqlitepy_backup::restore::first_start::require_all;
@@ -401,8 +402,8 @@ impl Run<'_> {
         }
     }
 
-    /// Tells the store where the cluster's data has come from, if all databases were restored. That ends a lone node's hold.
-    /// Returns a warning.
+    /// Tells the store and the cluster where its data has come from, if all databases were restored. That ends a lone node's
+    /// hold. Returns a warning.
     fn record_descent(&self, connection: &Connection) -> Result<Option<String>> {
         let (named, store) = (&self.options.databases, &*self.store);
         let is_whole = named.is_empty() || stored_databases(store)?.iter().all(|name| named.contains(name));
@@ -410,10 +411,14 @@ impl Run<'_> {
             return Ok(None);
         }
         let cluster = cluster_id(connection)?;
-        match self.plan.record_descent(store, cluster) {
-            None => behind::settle(store, cluster, self.plan.source, holds_clients(connection)?),
-            warning => Ok(warning),
-        }
+        let open = |database: &str| connect::open(connection, database, true);
+        let unrecorded = ancestors::record(store, self.plan.source, cluster, open).err();
+        let warning = match self.plan.record_descent(store, cluster) {
+            None => behind::settle(store, cluster, self.plan.source, holds_clients(connection)?)?,
+            warning => warning,
+        };
+        let reconnect = |failure| format!("the former cluster's clients have to connect again: {failure}");
+        Ok(warning.or(unrecorded.map(reconnect)))
     }
 
     /// Deletes the records of earlier restores from other sources, so that retention keeps those sources' backups. Does nothing
