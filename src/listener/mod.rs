@@ -129,7 +129,7 @@ impl Default for Limits {
         Self {
             connections: 1000,
             links: 64,
-            request: 1 << 30,
+            request: crate::limits::REQUEST_AT_PORT,
             first_request: 64 << 10,
             arriving: 2 << 30,
             handshake: Duration::from_secs(10),

@@ -5,7 +5,9 @@ import math
 import random
 import sqlite3
 import struct
+from contextlib import closing
 
+import libdqlitepy
 import pytest
 from dqlitepy._ffi import ffi, get_library
 
@@ -213,6 +215,24 @@ def test_large_values(node, size):
     node.exec(f"INSERT INTO t VALUES ({literal(text)}, {literal(blob)})")
     (row,) = node.query("SELECT s, b FROM t")
     assert row["s"] == text and same(row["b"], blob)
+
+
+@pytest.mark.long
+def test_a_statement_that_is_too_large_for_the_port(node, address):
+    half, sql = bytes(540_000_000), "INSERT INTO t VALUES (length(?) + length(?))"
+    with closing(libdqlitepy.connect(addresses=[address], database="large.db", autocommit=True)) as db:
+        db.executescript("CREATE TABLE t(a)")
+        for call in (
+            lambda: db.execute(sql, [half, half]),
+            lambda: db.execute(f"{sql} RETURNING a", [half, half]),
+            lambda: db.run_whole([("INSERT INTO t VALUES (0)", ()), (sql, [half, half])]),
+            lambda: db.executescript("BEGIN; INSERT INTO t VALUES (1)").executemany(sql, [[b"", b""], [half, half]]),
+        ):
+            with pytest.raises(libdqlitepy.Error, match="port takes 1073741824 at most") as refusal:
+                call()
+            assert refusal.value.code == 1018
+        db.commit()
+        assert db.execute("SELECT a FROM t").fetchall() == [(1,)]
 
 
 def test_a_query_without_columns(node):

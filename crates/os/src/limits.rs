@@ -171,6 +171,9 @@ pub const VALUE: u64 = 1_000_000_000;
 /// read buffer by doubling a 32-bit size, which would overflow for a larger request.
 pub const REQUEST: u64 = (1 << 31) - (1 << 20);
 
+/// The maximum bytes in the body of a request that arrives at a node's port or Unix socket. A value of `VALUE` bytes fits.
+pub const REQUEST_AT_PORT: u64 = 1 << 30;
+
 /// The number of unused prepared statements that a session caches. This is enough for a program's inner loop. Each statement
 /// costs the leader a few kilobytes.
 pub const CACHED_STATEMENTS: usize = 16;

@@ -13,7 +13,7 @@ pub enum Cause {
     Closed,
     /// Another thread interrupted the stream or shut it down.
     Woken,
-    /// The peer announced a larger message than the reader accepts.
+    /// The peer announced a larger message than the reader accepts, or an unsent request is larger than the peer accepts.
     TooLong,
     /// Memory for the message could not be allocated.
     NoMemory,

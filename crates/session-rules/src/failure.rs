@@ -156,6 +156,9 @@ pub fn not_run(broken: &Broken) -> Failed {
         // Unless it was the answer that there was no room for, the connection is as before.
         Cause::NoMemory if broken.sent => Failed::Ended(unchanged(Kind::NoMemory)),
         Cause::NoMemory => Failed::Refused(unchanged(Kind::NoMemory)),
+        Cause::TooLong if !broken.sent => {
+            Failed::Refused(Error::sql(TOO_BIG, &*broken.reason).with("nothing was changed"))
+        }
         Cause::Closed | Cause::TooLong | Cause::Other => Failed::NotRun(Error::new(Kind::Retry, &*broken.reason)),
     }
 }

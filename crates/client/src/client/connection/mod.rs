@@ -12,6 +12,8 @@ pub(super) mod recovery;
 pub(super) mod shared_state;
 pub(super) mod stall;
 pub(super) mod successor;
+#[cfg(test)]
+mod tests;
 mod transport;
 
 use std::io;
@@ -216,7 +218,7 @@ impl Conn {
         self.buffer.get(self.last.clone()).unwrap_or_default()
     }
 
-    /// Queues a request for the next `flush`. The caller must read the response to every queued request. If memory runs out, all
+    /// Queues a request for the next `flush`. The caller must read the response to every queued request. After an error, all
     /// queued requests are dropped.
     pub fn queue(&mut self, request: &Request<'_>, when: When) -> Result<(), Broken> {
         if self.has_request_ahead() {
@@ -242,12 +244,19 @@ impl Conn {
 
     fn make_room_for(&mut self, request: &Request<'_>) -> Result<(), Broken> {
         self.runs_statement = matches!(request, Request::Query { .. } | Request::QuerySql { .. });
-        let size = request.room() + self.deferred.encoded.len();
-        self.out.try_reserve(size).map_err(|_| {
-            self.keep_unsent_reset();
-            self.drop_queued();
+        let room = request.room();
+        let size = room + self.deferred.encoded.len();
+        // The node would close the connection, which looks like a reason for a retry.
+        let refusal = if room as u64 > limits::REQUEST_AT_PORT && !self.stream.has_shortcut() {
+            too_long(room)
+        } else if self.out.try_reserve(size).is_err() {
             no_memory(false, size, request.name())
-        })
+        } else {
+            return Ok(());
+        };
+        self.keep_unsent_reset();
+        self.drop_queued();
+        Err(refusal)
     }
 
     fn drop_queued(&mut self) {
@@ -611,6 +620,18 @@ fn garbled(request: &str, fault: &Malformed) -> Broken {
         sent: true,
         cause: Cause::Other,
         reason: format!("the answer to {request} makes no sense: {fault}"),
+    }
+}
+
+#[cold]
+fn too_long(bytes: usize) -> Broken {
+    Broken {
+        sent: false,
+        cause: Cause::TooLong,
+        reason: format!(
+            "the statement and its parameters have {bytes} bytes, and a node's port takes {} at most",
+            limits::REQUEST_AT_PORT
+        ),
     }
 }
 
