@@ -1466,12 +1466,17 @@ int dqlitepy_session_set_deferred_prepare(dqlitepy_handle session, int deferred)
  * them inside a transaction. There, a DROP TABLE that has to keep other rows and would change them fails with DQLITEPY_SQL + 19.
  * See docs/using/sql.md.
  *
+ * While foreign keys are on only by default, PRAGMA foreign_keys = OFF inside a transaction suspends them until ON or the
+ * transaction's end. If such a transaction has changed anything, its commit reads all child tables. If it finds new orphans, it
+ * fails with DQLITEPY_SQL + 19 and leaves the transaction open. A leader of go-dqlite cannot suspend foreign keys, so there a
+ * change that could run their actions fails with that code.
+ *
  * Unless a PRAGMA has switched them on, ALTER TABLE RENAME runs without foreign keys too. Reading PRAGMA foreign_keys,
  * setting it to OFF and then to ON only restores the default, and does not count as switching them on. After a DROP TABLE
  * that has kept rows, COMMIT can still fail for a deferred foreign key, and so can an INSERT whose rows refer to each other.
  *
  * @param session the session
- * @param mode DQLITEPY_FOREIGN_KEYS_DEFAULT, DQLITEPY_FOREIGN_KEYS_KEEP_ROWS or DQLITEPY_FOREIGN_KEYS_OFF
+ * @param mode DQLITEPY_FOREIGN_KEYS_DEFAULT, or another constant with that prefix
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
  */
@@ -1673,6 +1678,19 @@ int dqlitepy_statement_parameter_index(dqlitepy_handle statement, const char *na
 int dqlitepy_statement_parameter_name(dqlitepy_handle statement, int index, char **name_out);
 
 /**
+ * Checks that a statement suits a sequence of values, whose first value is meant for the lowest number.
+ *
+ * SQLite takes `$2`, `:2` and `@2` for names, and gives them their indexes in the order of their first appearance. So in
+ * `SET a = $2 WHERE id = $1`, index 1 is `$2`. A driver calls this function before it binds its caller's sequence by index.
+ * Requests, and the functions that take SQL together with values, make this check themselves. Since 0.11.0.
+ *
+ * @param statement the statement
+ * @note Does not block.
+ * @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID (such names first appear in another order than their numbers)
+ */
+int dqlitepy_statement_check_order(dqlitepy_handle statement);
+
+/**
  * Binds NULL to a parameter. A parameter that was never bound is NULL, too.
  *
  * Bound values stay until they are bound again or cleared.
@@ -1756,7 +1774,7 @@ int dqlitepy_statement_bind_blob(dqlitepy_handle statement, int index, const voi
 int dqlitepy_statement_bind_time(dqlitepy_handle statement, int index, int64_t seconds, unsigned int nanoseconds);
 
 /**
- * Binds all parameters in one call. If any value is invalid, no parameter is changed.
+ * Binds all parameters by their indexes in one call. If any value is invalid, no parameter is changed.
  *
  * @param statement the statement
  * @param values `count` values, whose bytes are copied. A DQLITEPY_UNIXTIME value is bound as with dqlitepy_statement_bind_time.

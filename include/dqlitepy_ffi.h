@@ -170,6 +170,7 @@ int dqlitepy_session_set_pipelined_commits(dqlitepy_handle session, int is_on);
 int dqlitepy_statement_parameter_count(dqlitepy_handle statement, int *count_out);
 int dqlitepy_statement_parameter_index(dqlitepy_handle statement, const char *name, int *index_out);
 int dqlitepy_statement_parameter_name(dqlitepy_handle statement, int index, char **name_out);
+int dqlitepy_statement_check_order(dqlitepy_handle statement);
 int dqlitepy_statement_bind_null(dqlitepy_handle statement, int index);
 int dqlitepy_statement_bind_int64(dqlitepy_handle statement, int index, int64_t value);
 int dqlitepy_statement_bind_double(dqlitepy_handle statement, int index, double value);

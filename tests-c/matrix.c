@@ -268,6 +268,7 @@ static const struct callee {
 	CALLEE(session_last_error, "te"),
 	CALLEE(session_error_code, "ke"),
 	CALLEE(session_sqlite_code, "ke"),
+	CALLEE(statement_check_order, "im"),
 	CALLEE(statement_parameter_count, "imo"),
 	CALLEE(statement_parameter_index, "imNo"),
 	CALLEE(statement_parameter_name, "imiT"),

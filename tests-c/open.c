@@ -39,6 +39,8 @@ static void the_node_runs_until_the_shutdown(void)
 	dqlitepy_handle rows;
 	CHECK_RC(dqlitepy_session_exec_values(db, "INSERT INTO t VALUES (?)", -1, NULL, 0, NULL, NULL), DQLITEPY_INVALID);
 	CHECK_RC(dqlitepy_session_query_values(db, "SELECT :a", -1, NULL, 0, &rows), DQLITEPY_INVALID);
+	const dqlitepy_value pair[] = { { .type = DQLITEPY_INTEGER, .integer = 1 }, { .type = DQLITEPY_INTEGER, .integer = 2 } };
+	CHECK_RC(dqlitepy_session_exec_values(db, "UPDATE t SET a = $2 WHERE a = $1", -1, pair, 2, NULL, NULL), DQLITEPY_INVALID);
 	CHECK_OK(dqlitepy_session_exec_values(db, "SELECT '?' AS a$b -- :a", -1, NULL, 0, NULL, NULL));
 	CHECK_OK(dqlitepy_session_close(db));
 	CHECK_OK(dqlitepy_session_open_addresses(address, "app.db", &client));

@@ -118,6 +118,10 @@ func TestWrongValuesRunNothing(t *testing.T) {
 	for _, args := range [][]any{{}, {1, 2}, {sql.Named("b", 1)}, {"a\x00b"}} {
 		is(t, errorOf(db.Exec("INSERT INTO t VALUES (0); INSERT INTO t VALUES (:a)", args...)), dqlitepy.ErrInvalid)
 	}
+	for _, query := range []string{"INSERT INTO t VALUES ($2), ($1)", "INSERT INTO t VALUES (0); INSERT INTO t VALUES (@2), (@1)"} {
+		is(t, errorOf(db.Exec(query, 1, 2)), dqlitepy.ErrInvalid)
+	}
+	equal(t, one(db, "SELECT $1 || $2 || $1", "a", "b"), "aba")
 	equal(t, stored(db), "")
 }
 

@@ -105,6 +105,22 @@ pub unsafe extern "C" fn dqlitepy_statement_parameter_name(
     )
 }
 
+/// Checks that a statement suits a sequence of values, whose first value is meant for the lowest number.
+///
+/// SQLite takes `$2`, `:2` and `@2` for names, and gives them their indexes in the order of their first appearance. So in
+/// `SET a = $2 WHERE id = $1`, index 1 is `$2`. A driver calls this function before it binds its caller's sequence by index.
+/// Requests, and the functions that take SQL together with values, make this check themselves. Since 0.11.0.
+///
+/// @param statement the statement
+/// @note Does not block.
+/// @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID (such names first appear in another order than their numbers)
+#[unsafe(no_mangle)]
+pub extern "C" fn dqlitepy_statement_check_order(statement: dqlitepy_handle) -> c_int {
+    guard_on(statement, || {
+        self::statement(statement, |statement| statement.check_order())
+    })
+}
+
 /// Binds NULL to a parameter. A parameter that was never bound is NULL, too.
 ///
 /// Bound values stay until they are bound again or cleared.
@@ -234,7 +250,7 @@ pub extern "C" fn dqlitepy_statement_bind_time(
     })
 }
 
-/// Binds all parameters in one call. If any value is invalid, no parameter is changed.
+/// Binds all parameters by their indexes in one call. If any value is invalid, no parameter is changed.
 ///
 /// @param statement the statement
 /// @param values `count` values, whose bytes are copied. A DQLITEPY_UNIXTIME value is bound as with dqlitepy_statement_bind_time.

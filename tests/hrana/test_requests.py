@@ -118,6 +118,8 @@ def test_arguments(client):
     assert client.sql("SELECT :a, @a, $a", named={"$a": 3, "@a": 2, ":a": 1}) == [(1, 2, 3)]
     assert client.sql("SELECT ?, :a", 1, named={"a": 2}) == [(1, 2)]
     assert client.sql("SELECT :a, :b", 1, 2, named={"a": 3}) == [(3, 2)]
+    assert client.sql("SELECT $2, $1", named={"1": 1, "2": 2}) == [(2, 1)]
+    assert client.error("SELECT $2, $1", 1, 2)["code"] == "ARGS_INVALID"
 
     insert = "INSERT INTO t VALUES (:id, :name)"
     client.sql(insert, 1, "must not stay bound")

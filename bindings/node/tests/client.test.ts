@@ -63,6 +63,8 @@ test("rows are plain, whatever their names, and values are copied at the call", 
   const result = db.execute("SELECT :a AS a, @b AS b, $c AS c", { a: bytes.subarray(1), b: true, c: new ArrayBuffer(1) });
   bytes.fill(0);
   assert.deepEqual((await result).rows, [{ a: Buffer.from([2, 3]), b: 1, c: Buffer.alloc(1) }]);
+  await assert.rejects(db.execute("SELECT $2, $1", [1, 2]), { code: "DQLITEPY_INVALID", message: /Write \?2 and \?1/ });
+  assert.deepEqual((await db.execute("SELECT $2 AS a, $1 AS b", { 1: 1, 2: 2 })).rows, [{ a: 2, b: 1 }]);
   const long = await column(db, "WITH n(i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM n LIMIT 50000) SELECT i FROM n");
   assert.deepEqual(long, [...Array(50000).keys()]);
 });

@@ -97,7 +97,15 @@ def test_an_adapter_makes_other_types_storable(connection):
 def test_parameters(connection):
     assert connection.execute("SELECT :a, @b, $a", {"a": 1, "b": 2, "c": 3}).fetchone() == (1, 2, 1)
     assert connection.execute("SELECT ?2, ?1", (1, 2)).fetchone() == (2, 1)
+    assert connection.execute("SELECT $2, $1", {"1": 1, "2": 2}).fetchone() == (2, 1)
+    assert connection.execute("SELECT '$9', :0, :2, :0, @10 -- $1", (1, 2, 3)).fetchone() == ("$9", 1, 2, 1, 3)
+    connection.execute("CREATE TABLE stock (id, amount)")
+    update = "UPDATE stock SET amount = $2 WHERE id = $1"
+    with pytest.raises(db.ProgrammingError, match=r"\$2 comes before \$1.*Write \?2 and \?1"):
+        connection.executemany(update, [(1, 2), (3, 4)])
     for sql, parameters in [
+        (update, (1, 2)),
+        ("SELECT :1, @10, ?, $9", [1, 2, 3, 4]),
         ("SELECT ?", ()),
         ("SELECT ?", (1, 2)),
         ("SELECT :a", {}),

@@ -199,6 +199,7 @@ unsafe extern "C" {
     pub(crate) fn dqlitepy_statement_parameter_count(statement: u64, count_out: *mut c_int) -> c_int;
     pub(crate) fn dqlitepy_statement_parameter_index(statement: u64, name: *const c_char, index_out: *mut c_int) -> c_int;
     pub(crate) fn dqlitepy_statement_parameter_name(statement: u64, index: c_int, name_out: *mut *mut c_char) -> c_int;
+    pub(crate) fn dqlitepy_statement_check_order(statement: u64) -> c_int;
     pub(crate) fn dqlitepy_statement_bind_null(statement: u64, index: c_int) -> c_int;
     pub(crate) fn dqlitepy_statement_bind_int64(statement: u64, index: c_int, value: i64) -> c_int;
     pub(crate) fn dqlitepy_statement_bind_double(statement: u64, index: c_int, value: f64) -> c_int;

@@ -106,8 +106,16 @@ impl<'a> Statement<'a> {
         check(unsafe { ffi::dqlitepy_statement_bind_time(self.handle, index, seconds, nanoseconds) })
     }
 
-    /// Binds all parameters, or none if their number or one value is refused.
+    /// Fails if names such as `$2` and `$1` first appear in another order than their numbers. SQLite ignores those numbers, so such
+    /// a statement takes no sequence of values: write `?2` and `?1`, or [`bind`](Self::bind) each name.
+    pub fn check_order(&self) -> Result<()> {
+        // SAFETY: the function takes any number.
+        check(unsafe { ffi::dqlitepy_statement_check_order(self.handle) })
+    }
+
+    /// Binds all parameters, or none if their number, their [order](Self::check_order) or one value is refused.
     pub fn bind_all<T: ToSql>(&mut self, values: &[T]) -> Result<()> {
+        self.check_order()?;
         let raw = raw_values(values);
         // SAFETY: the values and the bytes that they point to live through the call, which copies them.
         check(unsafe { ffi::dqlitepy_statement_bind_values(self.handle, raw.as_ptr(), raw.len() as u64) })

@@ -11,6 +11,7 @@ use crate::db::handles::session::SharedSession;
 use crate::db::session::bulk::{self, Sets};
 use crate::db::session::connection::statements::numbers;
 use crate::db::session::{Changes, Keep, Session};
+use crate::db::sql::order::check_sequence;
 use crate::db::sql::value::check_count;
 use crate::db::sql::value::{Owned, check_total};
 use crate::db::sql::{Kind as Sql, OwnedStatement, Statement, statements};
@@ -65,6 +66,7 @@ impl BoundStatement {
                 "a statement that begins or ends a transaction takes no values",
             ));
         }
+        check_sequence(statement.text)?;
         let copy = |(at, value): (usize, Result<Value<'a>>)| Owned::copy(value?, at + 1);
         let sets = sets.map(|set| memory::collect(set.enumerate().map(copy), "values"));
         let sets = memory::collect(sets, "sets of values")?;

@@ -13,6 +13,7 @@ use crate::db::handles::rows::ResultRows;
 use crate::db::handles::session::{Mode, SharedSession};
 use crate::db::session::columns::Column;
 use crate::db::session::{Changes, bulk};
+use crate::db::sql::order::check_sequence;
 use crate::db::sql::value::{Owned, check_total};
 use crate::db::sql::{OwnedStatement, Statement, parameters, statements};
 use crate::error::{Error, Kind, Result};
@@ -26,6 +27,8 @@ pub(crate) struct PreparedStatement {
     /// The name of each parameter. Empty if the names cannot be determined from the text.
     names: Vec<Option<String>>,
     parameters: usize,
+    /// The result of `check_sequence`.
+    order: Result<()>,
     /// The bound values and the pending batch. The mutex is held during execution to detect concurrent use by two threads.
     bound: Mutex<Bound>,
 }
@@ -135,6 +138,7 @@ impl PreparedStatement {
             sql: Arc::new(OwnedStatement::new(statement)?),
             names: if names.len() == count { names } else { Vec::new() },
             parameters: count,
+            order: check_sequence(statement.text),
             bound: Mutex::new(Bound {
                 values: memory::collect(iter::repeat_with(|| Ok(Owned::Null)).take(count), "values")?,
                 batch: Vec::new(),
@@ -151,6 +155,11 @@ impl PreparedStatement {
 
     pub(crate) fn parameter_count(&self) -> usize {
         self.parameters
+    }
+
+    /// Fails if a caller's sequence of values would not reach the parameters that their numbers name.
+    pub(crate) fn check_order(&self) -> Result<()> {
+        self.order.clone()
     }
 
     /// Returns the parameter's name with its prefix, such as ":id". Returns None for a bare "?" or a numbered parameter.

@@ -5,6 +5,7 @@
 //!
 //! Invalid SQL is classified as returning rows, so that it is prepared and fails with SQLite's own syntax error.
 
+pub(super) mod order;
 mod pragma;
 pub(super) mod value;
 

@@ -60,7 +60,7 @@ class BlockingCursor(BaseCursor):
                     return
                 kind = statement.kind
                 try:
-                    if (code := _steps.bind_plain(statement.handle, parameters, statement.parameter_count, adapters)) != OK:
+                    if (code := _steps.bind_plain(statement.handle, parameters, statement.plain_count, adapters)) != OK:
                         self._bind(statement, parameters, code)
                     if (source._has_temporary or kind.names_temporary) and source._may_be_temporary(statement):
                         statement.target = complete(source._ask, target_of(statement))

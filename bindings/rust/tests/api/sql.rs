@@ -106,6 +106,10 @@ fn batches_apply_all_sets_or_none() -> TestResult {
         kind(it.db.execute_many(sql, [params![9], params![1]])),
         Some(ErrorKind::Sqlite(19))
     );
+    assert_eq!(
+        kind(it.db.execute_many("UPDATE t SET a = $2 WHERE a = $1", [params![7, 1]])),
+        Some(ErrorKind::Invalid)
+    );
     let mut insert = it.db.prepare(sql)?;
     insert.bind_all(&[8])?;
     insert.add_batch()?;

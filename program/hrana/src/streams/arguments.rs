@@ -45,16 +45,20 @@ fn parameter_names(prepared: &dqlitepy::Statement<'_>) -> dqlitepy::Result<Vec<O
 /// Refuses a missing or unused argument, because SQLite would store NULL for a misspelled name.
 pub(super) fn bind(prepared: &mut dqlitepy::Statement<'_>, statement: &Statement) -> Result<()> {
     let (count, given) = (prepared.parameter_count()?, statement.positional.len());
-    let values = if given > count || (given < count && statement.named.is_empty()) {
+    if given > count || (given < count && statement.named.is_empty()) {
         return Err(invalid(format!(
             "the statement has {count} parameters, but got {given} arguments"
         )));
-    } else if statement.named.is_empty() {
-        statement.positional.iter().map(borrow).collect()
-    } else {
-        by_name(&parameter_names(prepared)?, statement)?
-    };
-    Ok(prepared.bind_all(&values)?)
+    }
+    if given > 0 {
+        prepared.check_order().map_err(|error| invalid(error.to_string()))?;
+    }
+    if statement.named.is_empty() {
+        let values: Vec<_> = statement.positional.iter().map(borrow).collect();
+        return Ok(prepared.bind_all(&values)?);
+    }
+    let mut values = (1_usize..).zip(by_name(&parameter_names(prepared)?, statement)?);
+    Ok(values.try_for_each(|(index, value)| prepared.bind(index, value))?)
 }
 
 /// An argument's name may lack the parameter's first character. Names take precedence over positions.

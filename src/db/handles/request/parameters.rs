@@ -1,5 +1,6 @@
 //! Gives the values of a request to the parameters of its statements.
 
+use crate::db::sql::order::{check_names, check_sequence};
 use crate::db::sql::value::{Owned, check_no_parameters};
 use crate::db::sql::{Statement, parameters};
 use crate::error::{Error, Result};
@@ -27,12 +28,18 @@ impl<'a> Supply<'a> {
             return check_no_parameters(statement.text).map(|()| Vec::new());
         }
         if is_only && !statement.controls_transaction() && self.all.iter().all(|(name, _)| name.is_none()) {
+            check_sequence(statement.text)?;
             // The session compares the number of values with the prepared statement's parameters, which saves a pass over
             // the text here.
             let values = std::mem::take(&mut self.rest).iter().enumerate();
             return memory::collect(values.map(|(at, (_, value))| Owned::copy(*value, at + 1)), "values");
         }
-        let values = parameters(statement.text).into_iter().enumerate().map(|(at, name)| {
+        let names = parameters(statement.text);
+        if self.rest.iter().any(|(name, _)| name.is_none()) {
+            let names = names.iter().filter_map(Option::as_deref);
+            check_names(names.filter(|name| self.named(name).is_none()))?;
+        }
+        let values = names.into_iter().enumerate().map(|(at, name)| {
             let value = name
                 .as_deref()
                 .and_then(|it| self.named(it))

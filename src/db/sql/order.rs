@@ -1,0 +1,45 @@
+//! Refuses a sequence of values that numbered names would receive in another order than their numbers say.
+//!
+//! SQLite takes `$2`, `:2` and `@2` for names, and gives them their indexes in the order of their first appearance. Callers who
+//! know other databases expect the second value there.
+
+use std::collections::HashSet;
+
+use dqlitepy_common::sql::{Class, Tokens};
+use memchr::memchr3_iter;
+
+use crate::error::{Error, Result};
+
+/// Call it before all parameters of a statement get their values by position.
+#[inline]
+pub(crate) fn check_sequence(sql: &str) -> Result<()> {
+    // Most texts need not be split.
+    let is_before_digit = |at: &usize| sql.as_bytes().get(at + 1).is_some_and(u8::is_ascii_digit);
+    let mut signs = memchr3_iter(b'$', b':', b'@', sql.as_bytes()).filter(is_before_digit);
+    if signs.nth(1).is_none() {
+        return Ok(());
+    }
+    let placeholders = Tokens::new(sql).filter(|it| it.class == Class::Variable);
+    check_names(placeholders.map(|it| it.text))
+}
+
+/// `names` are the placeholders that get their values by position, in the order of the text.
+pub(crate) fn check_names<'a>(names: impl Iterator<Item = &'a str>) -> Result<()> {
+    let (mut seen, mut last) = (HashSet::new(), None);
+    for (name, number) in names.filter_map(|name| Some((name, number(name)?))) {
+        if seen.insert(name)
+            && let Some((earlier, higher)) = last.replace((name, number))
+            && higher > number
+        {
+            return Err(Error::invalid(format!(
+                "{earlier} comes before {name}, so it would get an earlier value: SQLite takes them for names, and ignores \
+                 their numbers. Write ?{higher} and ?{number}, and likewise for the other parameters"
+            )));
+        }
+    }
+    Ok(())
+}
+
+fn number(name: &str) -> Option<u128> {
+    name.strip_prefix(['$', ':', '@'])?.parse().ok()
+}
