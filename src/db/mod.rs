@@ -100,6 +100,8 @@ impl Database {
     ) -> Result<Self> {
         let mut session = Session::new(Arc::clone(&connector), name.to_owned(), wake.child()?);
         session.settings.busy = session::settings::Busy::OfNode(busy);
+        // dqlitepy's connections share their foreign keys with this session.
+        session.settings.foreign_keys.mode = ForeignKeyMode::Fixed;
         session.reads = Arc::clone(reads);
         session.settings.pipelines_commits = session::pipelined::pipelining_of_environment()?;
         endable(&mut session, |session| session.open(deadline))?;

@@ -123,6 +123,15 @@ pub const DQLITEPY_FOREIGN_KEYS_DEFAULT: c_int = 0;
 pub const DQLITEPY_FOREIGN_KEYS_KEEP_ROWS: c_int = 1;
 /// Foreign key mode: all statements run without foreign keys.
 pub const DQLITEPY_FOREIGN_KEYS_OFF: c_int = 2;
+/// Foreign key mode for migrations: a transaction runs without foreign keys, and its commit fails if it leaves new orphans.
+/// Statements outside a transaction run as with DQLITEPY_FOREIGN_KEYS_KEEP_ROWS. Since 0.11.0.
+pub const DQLITEPY_FOREIGN_KEYS_AT_COMMIT: c_int = 3;
+/// Foreign key mode: as DQLITEPY_FOREIGN_KEYS_AT_COMMIT. The commit also fails if more foreign keys would refer to a missing table,
+/// or to columns that are missing or not unique. Since 0.11.0.
+pub const DQLITEPY_FOREIGN_KEYS_AT_COMMIT_STRICT: c_int = 4;
+/// Foreign key mode: as DQLITEPY_FOREIGN_KEYS_DEFAULT, but PRAGMA foreign_keys inside a transaction affects only DROP TABLE. It
+/// suits sessions that share one setting. Since 0.11.0.
+pub const DQLITEPY_FOREIGN_KEYS_FIXED: c_int = 5;
 
 /// Restriction: SQL reaches nothing beyond the session's database.
 pub const DQLITEPY_RESTRICT_OWN_DATABASE: c_int = 1;

@@ -547,12 +547,17 @@ pub extern "C" fn dqlitepy_session_set_deferred_prepare(session: dqlitepy_handle
 /// them inside a transaction. There, a DROP TABLE that has to keep other rows and would change them fails with DQLITEPY_SQL + 19.
 /// See docs/using/sql.md.
 ///
+/// While foreign keys are on only by default, PRAGMA foreign_keys = OFF inside a transaction suspends them until ON or the
+/// transaction's end. If such a transaction has changed anything, its commit reads all child tables. If it finds new orphans, it
+/// fails with DQLITEPY_SQL + 19 and leaves the transaction open. A leader of go-dqlite cannot suspend foreign keys, so there a
+/// change that could run their actions fails with that code.
+///
 /// Unless a PRAGMA has switched them on, ALTER TABLE RENAME runs without foreign keys too. Reading PRAGMA foreign_keys,
 /// setting it to OFF and then to ON only restores the default, and does not count as switching them on. After a DROP TABLE
 /// that has kept rows, COMMIT can still fail for a deferred foreign key, and so can an INSERT whose rows refer to each other.
 ///
 /// @param session the session
-/// @param mode DQLITEPY_FOREIGN_KEYS_DEFAULT, DQLITEPY_FOREIGN_KEYS_KEEP_ROWS or DQLITEPY_FOREIGN_KEYS_OFF
+/// @param mode DQLITEPY_FOREIGN_KEYS_DEFAULT, or another constant with that prefix
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
 #[unsafe(no_mangle)]
@@ -562,7 +567,10 @@ pub extern "C" fn dqlitepy_session_set_foreign_keys(session: dqlitepy_handle, mo
             ret::DQLITEPY_FOREIGN_KEYS_DEFAULT => ForeignKeyMode::Default,
             ret::DQLITEPY_FOREIGN_KEYS_KEEP_ROWS => ForeignKeyMode::KeepRows,
             ret::DQLITEPY_FOREIGN_KEYS_OFF => ForeignKeyMode::Off,
-            _ => return Err(Error::invalid(format!("the foreign key mode is 0, 1 or 2, not {mode}"))),
+            ret::DQLITEPY_FOREIGN_KEYS_AT_COMMIT => ForeignKeyMode::AtCommit { is_strict: false },
+            ret::DQLITEPY_FOREIGN_KEYS_AT_COMMIT_STRICT => ForeignKeyMode::AtCommit { is_strict: true },
+            ret::DQLITEPY_FOREIGN_KEYS_FIXED => ForeignKeyMode::Fixed,
+            _ => return Err(Error::invalid(format!("the foreign key mode is 0 to 5, not {mode}"))),
         })
     })
 }

@@ -3,6 +3,8 @@
 import sqlite3
 from dataclasses import dataclass
 
+from support.default_keys import DefaultKeys
+
 from .raw import CLOSE, LOST, decode, rows
 
 
@@ -34,8 +36,8 @@ class Model:
         self.open()
 
     def open(self):
-        self.db = sqlite3.connect(self.file, isolation_level=None, timeout=0, cached_statements=0)
-        self.db.executescript("PRAGMA synchronous = OFF; PRAGMA journal_mode = WAL; PRAGMA foreign_keys = ON")
+        self.db = DefaultKeys(self.file, isolation_level=None, timeout=0, cached_statements=0)
+        self.db.executescript("PRAGMA synchronous = OFF; PRAGMA journal_mode = WAL")
         self.texts, self.is_lost, self.guarded_losses = {}, False, 0
 
     @property

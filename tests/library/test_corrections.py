@@ -279,7 +279,11 @@ def test_pragmas_reach_the_node_and_all_connections(dbapi, node, connection, eng
             change("DELETE FROM p WHERE 'a' LIKE 'A'")
             assert rows(connection, "SELECT * FROM c") == []
             node.exec("INSERT INTO p VALUES (1); INSERT INTO c VALUES (1)")
-    node.exec(f"BEGIN; {OFF}; COMMIT")
+    for inside in ways[0], ways[2]:
+        for sql in ("BEGIN", OFF, REPLACE, "COMMIT"):
+            inside(sql)
+        assert rows(connection, "SELECT * FROM c") == []
+        node.exec("INSERT INTO c VALUES (1)")
     assert rows(connection, "PRAGMA foreign_keys") == [(1,)]
     node.exec(OFF)
     assert rows(dbapi.connect(node, "b.db"), "PRAGMA foreign_keys") == [(1,)]

@@ -4,7 +4,7 @@ import ctypes
 import itertools
 import random
 import sqlite3
-from contextlib import closing, nullcontext
+from contextlib import closing, nullcontext, suppress
 
 import libdqlitepy as db
 import pytest
@@ -15,7 +15,7 @@ from support.seeds import chosen_seed
 
 from .foreign_keys import FAMILY, REBUILD, rows
 
-DEFAULT, KEEP_ROWS, OFF = range(3)
+DEFAULT, KEEP_ROWS, OFF, AT_COMMIT, AT_COMMIT_STRICT, FIXED, NO_MODE = range(7)
 CHILDREN = "SELECT count(*) FROM c UNION ALL SELECT p FROM n"
 KEPT, LOST = [(3,), (3,)], [(0,), (None,)]
 names = (f"dropped{number}.db" for number in itertools.count())
@@ -55,10 +55,16 @@ def run(connection, script):
 @pytest.mark.parametrize(("mode", "script", "children", "enforces"), [
     (DEFAULT, "{on}; {rebuild}", LOST, 1),
     (DEFAULT, "BEGIN; {off}; {rebuild}; COMMIT", KEPT, 1),
-    (DEFAULT, "SAVEPOINT s; {off}; DROP TABLE p; RELEASE s", KEPT, 1),
+    (DEFAULT, "SAVEPOINT s; {off}; {rebuild}; RELEASE s", KEPT, 1),
     (DEFAULT, "BEGIN; {off}; ROLLBACK; {rebuild}", KEPT, 1),
     (DEFAULT, "{on}; BEGIN; {off}; {on}; {rebuild}; COMMIT", LOST, 1),
-    (DEFAULT, "BEGIN; {off}; {rebuild}; DELETE FROM p; COMMIT", LOST, 1),
+    (DEFAULT, "{on}; BEGIN; {off}; {rebuild}; DELETE FROM p; COMMIT", LOST, 1),
+    (DEFAULT, "BEGIN; {off}; {on}; DELETE FROM p; COMMIT", LOST, 1),
+    (DEFAULT, "{off}; BEGIN; {on}; {off}; DELETE FROM p; COMMIT", KEPT, 0),
+    (FIXED, "BEGIN; {off}; {rebuild}; COMMIT", KEPT, 1),
+    (FIXED, "BEGIN; {off}; DELETE FROM p; COMMIT", LOST, 1),
+    (AT_COMMIT, "{on}; BEGIN; {on}; {rebuild}; REPLACE INTO p SELECT * FROM p; COMMIT", KEPT, 1),
+    (AT_COMMIT, "BEGIN; {rebuild}; COMMIT; DELETE FROM p", LOST, 1),
     (DEFAULT, "{off}; {rebuild}", KEPT, 0),
     (KEEP_ROWS, "{rebuild}", KEPT, 1),
     (KEEP_ROWS, "CREATE TABLE r(p REFERENCES p ON DELETE RESTRICT); INSERT INTO r VALUES (1); BEGIN; {rebuild}; COMMIT", KEPT, 1),
@@ -75,10 +81,37 @@ def run(connection, script):
     (OFF, "{rebuild}; {off}", KEPT, 0),
 ])  # fmt: skip
 def test_requests_and_modes(connection, mode, script, children, enforces):
-    assert set_mode(connection, mode) == 0 != set_mode(connection, 3)
+    assert set_mode(connection, mode) == 0 != set_mode(connection, NO_MODE)
     run(connection, script)
     set_mode(connection, DEFAULT)
     assert (rows(connection, CHILDREN), rows(connection, "PRAGMA foreign_keys")) == (children, [(enforces,)])
+
+
+@pytest.mark.every_case
+@pytest.mark.parametrize(("begin", "commit"), [("BEGIN", "COMMIT"), ("SAVEPOINT s", "RELEASE s")])
+def test_a_transaction_that_says_off_keeps_child_rows_and_leaves_no_orphans(connection, begin, commit):
+    run(connection, f"{begin}; {{off}}; DELETE FROM p WHERE id < 3; REPLACE INTO p VALUES (3); SAVEPOINT t; RELEASE t")
+    assert rows(connection, CHILDREN) == KEPT
+    for script in (commit, f"{{on}}; {commit}"):
+        with pytest.raises(db.IntegrityError, match=r"refer to nothing \(3\), in c\..*before the transaction"):
+            run(connection, script)
+    run(connection, f"INSERT INTO p VALUES (1), (2); {commit}")
+    assert (rows(connection, CHILDREN), connection.in_transaction) == (KEPT, False)
+    for end in (commit, "ROLLBACK", "INSERT OR ROLLBACK INTO p VALUES (1)"):
+        with suppress(db.IntegrityError):
+            run(connection, f"{begin}; {{off}}; {end}")
+        run(connection, f"{begin}; DELETE FROM p")
+        assert rows(connection, CHILDREN) == LOST, end
+        connection.execute("ROLLBACK")
+
+
+def test_a_commit_whose_check_loses_the_connection_loses_the_transaction(leader, connection):
+    run(connection, "BEGIN; {off}; DELETE FROM p")
+    leader.proxy.lose("answer", "pragma_foreign_key_check")
+    with pytest.raises(db.TransactionLostError):
+        connection.execute("COMMIT")
+    run(connection, "ROLLBACK; BEGIN; DELETE FROM p")
+    assert rows(connection, CHILDREN) == LOST
 
 
 @pytest.mark.parametrize("script", [
@@ -138,6 +171,8 @@ def test_a_request_means_what_it_means_to_sqlite(connection):
 def test_dqlitepy_keeps_the_rows_after_an_ignored_request(node):
     node.exec(f"{FAMILY} BEGIN; PRAGMA foreign_keys = OFF; {REBUILD}; COMMIT")
     assert node.query("SELECT count(*) AS n FROM c") == [{"n": 3}]
+    node.exec("BEGIN; PRAGMA foreign_keys = OFF; DELETE FROM p; COMMIT")
+    assert node.query("SELECT * FROM c") == []
 
 
 @pytest.mark.parametrize("what", ["request", "answer"])
@@ -154,8 +189,9 @@ def test_a_request_outlasts_the_connection(leader, connection, what, marker):
 @pytest.mark.parametrize("mode", [DEFAULT, KEEP_ROWS])
 def test_references_do_not_follow_a_table_that_is_moved_aside(connection, mode, pragma):
     set_mode(connection, mode)
-    run(connection, f"PRAGMA legacy_alter_table = ON; BEGIN; {pragma} ALTER TABLE p RENAME TO old; COMMIT")
+    run(connection, f"PRAGMA legacy_alter_table = ON; BEGIN; {pragma} ALTER TABLE p RENAME TO old")
     assert rows(connection, "SELECT [table] FROM pragma_foreign_key_list('c')") == [("p",)]
+    connection.execute("ROLLBACK")
 
 
 def test_a_foreign_key_to_a_column_that_is_not_unique(connection):
@@ -250,8 +286,15 @@ def check_older_leader(address):
         for _ in range(2):
             with pytest.raises(db.IntegrityError, match=r"4 rows.*before the transaction"):
                 connection.execute("DROP TABLE p")
+        for sql in ("DELETE FROM p", "REPLACE INTO p VALUES (1)", "INSERT INTO p VALUES (3) ON CONFLICT DO UPDATE SET id = 5"):
+            with pytest.raises(db.IntegrityError, match=r"could run the actions.*before the transaction"):
+                connection.execute(sql)
         run(connection, "CREATE TABLE a(id PRIMARY KEY); CREATE TABLE b(a REFERENCES a); INSERT INTO a VALUES (1); DROP TABLE a")
         run(connection, "COMMIT; {rebuild}")
+        set_mode(connection, AT_COMMIT)
+        with pytest.raises(db.IntegrityError, match=r"refer to nothing \(4\)"):
+            run(connection, "BEGIN; CREATE TABLE odd(a REFERENCES c(p)); DELETE FROM p; COMMIT")
+        connection.execute("ROLLBACK")
         set_mode(connection, OFF)
         run(connection, "BEGIN; {rebuild}")
         set_mode(connection, DEFAULT)

@@ -10,6 +10,7 @@ from contextlib import ExitStack, closing, suppress
 
 import libdqlitepy
 import pytest
+from support.default_keys import NEW_ORPHANS, DefaultKeys
 from support.seeds import chosen_seed
 
 from .pooling import open_pooled, run, three_nodes, watched_node
@@ -89,10 +90,12 @@ class User:
         self.has_failed = False
 
     def expected(self, template, sql):
+        size = self.model.execute("SELECT count(*) FROM t").fetchone() if "DO UPDATE" in sql else None
         rows = self.model.execute(sql).fetchall()
         count, rowid = self.model.execute("SELECT changes(), last_insert_rowid()").fetchone()
         inserts = template in INSERTS + HIDDEN_READS
-        return rows, count if inserts or template in CHANGES else 0, rowid if inserts and count else None
+        only_updates = size and size == self.model.execute("SELECT count(*) FROM t").fetchone()
+        return rows, count if inserts or template in CHANGES else 0, rowid if inserts and count and not only_updates else None
 
     def compare(self, template):
         sql = template.format(n=self.dice.randrange(12), m=self.dice.randrange(12))
@@ -104,7 +107,7 @@ class User:
         try:
             found = run(self.db, sql)
         except libdqlitepy.Error as error:
-            found = str(error)
+            found = NEW_ORPHANS if NEW_ORPHANS in str(error) else str(error)
         # Programs differ between versions of SQLite.
         skipped = sql.startswith("EXPLAIN")
         assert found[skipped:] == expected[skipped:], f"{sql} differs"
@@ -135,8 +138,8 @@ class User:
 
 
 def open_model(folder):
-    model = sqlite3.connect(folder / "model.db", isolation_level=None, timeout=10, cached_statements=0)
-    model.executescript("PRAGMA foreign_keys = ON; PRAGMA synchronous = OFF")
+    model = DefaultKeys(folder / "model.db", isolation_level=None, timeout=10, cached_statements=0)
+    model.executescript("PRAGMA synchronous = OFF")
     return closing(model)
 
 

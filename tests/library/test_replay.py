@@ -207,6 +207,18 @@ def test_a_migration_is_replayed_without_foreign_keys(scene):
     assert scene.rows("SELECT * FROM child") == [(1,)]
 
 
+def test_suspended_foreign_keys_are_replayed_and_checked(scene):
+    scene.other.executescript("CREATE TABLE child(t REFERENCES t ON DELETE CASCADE); INSERT INTO child VALUES (1), (2)")
+    db, replays = scene.begin(), metric("replays")
+    db.executescript("PRAGMA foreign_keys = OFF; DELETE FROM t WHERE id IN (1, 2)")
+    scene.proxy.cut("pragma_foreign_key_check")
+    with pytest.raises(db.IntegrityError, match=r"refer to nothing \(2\)"):
+        db.commit()
+    db.execute("INSERT INTO t (id) VALUES (1), (2)")
+    db.commit()
+    assert (scene.rows("SELECT * FROM child"), metric("replays")) == ([(1,), (2,)], replays + 1)
+
+
 def test_a_read_only_transaction_stays_so(scene):
     scene.db.execute("BEGIN READ ONLY")
     scene.proxy.cut("count")

@@ -24,6 +24,7 @@
     releases.py      the library of the previous release
     planted.py       the library in which a test can leave out a safety rule
     seeds.py         the seeds of random tests
+    default_keys.py  sqlite3 with the foreign keys of a session, for models
     godqlite.py      go-dqlite's programs
     mptest.py        SQLite's test of several processes
     tools.py         optional tools and rights, without which a test is skipped; rights.py tries the rights

@@ -33,6 +33,7 @@ int dqlitepy_node_query_exact(dqlitepy_handle, const char *, char **);
 int dqlitepy_session_open(dqlitepy_handle, const char *, dqlitepy_handle *);
 int dqlitepy_session_close(dqlitepy_handle);
 int dqlitepy_session_set_busy_timeout(dqlitepy_handle, unsigned int);
+int dqlitepy_session_set_foreign_keys(dqlitepy_handle, int);
 int dqlitepy_session_in_transaction(dqlitepy_handle, int *);
 int dqlitepy_session_state(dqlitepy_handle, int *, char **);
 int dqlitepy_session_resume(dqlitepy_handle, const char *);

@@ -13,6 +13,7 @@ from libdqlitepy_corrections.node import Rows, State, report_loss
 _ROW, _DONE = 200, 201
 _INTEGER, _FLOAT, _NULL, _UNIXTIME, _ISO8601, _BOOLEAN = 1, 2, 5, 9, 10, 11
 _STATE_TEMPORARY = 2
+_FOREIGN_KEYS_FIXED = 5
 _ROWS_AT_ONCE = 64
 
 _sessions: weakref.WeakSet[Session] = weakref.WeakSet()
@@ -105,6 +106,8 @@ class Session:
             self._check(self._lib.dqlitepy_session_open(self._node._handle, self._database.encode(), handle))
             self._handle = handle[0]
             try:
+                # The other connections would take a transaction's suspended foreign keys for their shared setting.
+                self._check(self._lib.dqlitepy_session_set_foreign_keys(self._handle, _FOREIGN_KEYS_FIXED))
                 if self._state.busy_timeout_ms is not None:
                     self._check(self._lib.dqlitepy_session_set_busy_timeout(self._handle, int(self._state.busy_timeout_ms)))
                 if self._settings:

@@ -11,8 +11,7 @@ from alembic.operations import Operations
 from sqlalchemy import create_engine, event, text
 from sqlalchemy.exc import IntegrityError, InvalidRequestError
 from sqlalchemy.ext.asyncio import create_async_engine
-
-from libdqlitepy._sql.inquiries import _orphans_query
+from support.waiting import processor_time_below
 
 # Three revisions: tables with rows, a rebuilt table that others refer to (with a change of rows before it), a mistake.
 REVISIONS = {
@@ -164,13 +163,17 @@ INSERT INTO odd VALUES (9);
 """
 
 
-@pytest.mark.parametrize("columns", [[("a", "a")], [("a", "a"), ("b", "b")]])
+@pytest.mark.parametrize("columns", ["a", "a, b"])
 def test_the_search_for_orphans_reads_a_parent_once_despite_old_statistics(connection, columns):
-    connection.executescript("CREATE TABLE p AS SELECT 1 AS a, 1 AS b; CREATE TABLE c AS SELECT * FROM p; ANALYZE")
-    plan = connection.execute(f"EXPLAIN QUERY PLAN {_orphans_query('c', 'p', columns)}").fetchall()
-    repeated = [step for _, above, _, step in plan if "CORRELATED" in step or (above == 0 and step.startswith("SCAN parent"))]
-    assert repeated == []
-    connection.commit()
+    connection.executescript(f"""
+        CREATE TABLE p AS SELECT 0 AS a, 0 AS b;
+        CREATE TABLE c (a, b, FOREIGN KEY ({columns}) REFERENCES p ({columns})); ANALYZE
+    """)
+    connection.begin(foreign_keys=False)
+    connection.execute("WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 20000) INSERT INTO p SELECT i, i FROM n")
+    connection.execute("INSERT INTO c SELECT * FROM p")
+    with processor_time_below(3):  # 200 million rows would be read otherwise
+        connection.commit()
 
 
 def rebuilt(table, column):

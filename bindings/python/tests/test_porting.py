@@ -129,7 +129,8 @@ def test_a_missing_lastrowid(connection):
 @pytest.mark.parametrize("end", ["", ";"])
 @pytest.mark.parametrize("first", ["SELECT 1", "CREATE TABLE IF NOT EXISTS t (a)"])
 def test_a_deletion_after_an_ignored_pragma(connection, first, end):
-    run(connection, [first, f"PRAGMA foreign_keys=OFF{end}", INSERT])
+    with warns_if(lambda: False):
+        run(connection, [first, f"PRAGMA foreign_keys=OFF{end}", INSERT, f"DELETE FROM t{end}", "COMMIT", INSERT])
     with warns_if(lambda: "CREATE" in first):
         run(connection, [f"DELETE FROM t{end}", "COMMIT"])
 

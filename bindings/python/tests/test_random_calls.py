@@ -247,6 +247,25 @@ def random_parameters(choose):
     return choose.choices([named, defaultdict(int, a=values[0]), {"a": 1}], [20, 2, 1])[0]
 
 
+def run_numbered(side, numbers, sign, values):
+    """Each placeholder gets the value of its number, as `?N` does in sqlite3. Otherwise the call fails."""
+    firsts = list(dict.fromkeys(numbers))
+    if type(side) is Reference and isinstance(values, tuple):
+        if sign != "?" and firsts != sorted(firsts):
+            raise sqlite3.ProgrammingError
+        sign = "?"
+    columns = [f"{sign}{number} AS c{at}" for at, number in enumerate(numbers)]
+    return run_statement(side, f"SELECT {', '.join(columns)}", values)
+
+
+def random_numbered(choose):
+    numbers, sign = [*choose.sample([1, 2, 3], 3), choose.randint(1, 3)], choose.choice("$:@?")
+    if choose.random() < 0.4:
+        numbers[:3] = 1, 2, 3
+    values = ("a", "b", "c") if sign == "?" or choose.random() < 0.7 else {"1": "a", "2": "b", "3": "c"}
+    return (numbers, sign, values), lambda side: run_numbered(side, numbers, sign, values)
+
+
 def random_step(choose):
     """A description, and a function that makes the call on one side."""
     sql, change, parameters = choose.choice(CHANGES + OTHERS), choose.choice(CHANGES), random_parameters(choose)
@@ -259,6 +278,7 @@ def random_step(choose):
     steps = [
         (12, (sql, parameters), lambda side: run_statement(side, sql, parameters)),
         (5, word, lambda side: run_statement(side, word, ())),
+        (2, *random_numbered(choose)),
         (3, (change, sets), lambda side: side.executemany(change, sets).rowcount),
         (1, script, lambda side: side.executescript(script)),
         (1, "commit", lambda side: side.call(side.connection.commit())),
@@ -312,6 +332,7 @@ def test_random_calls(steps, node, database, driver, seed):
 SHOP = """
 CREATE TABLE parent (id INTEGER PRIMARY KEY, a UNIQUE, b TEXT CHECK (b IS NOT 'bad'));
 CREATE TABLE child (id INTEGER PRIMARY KEY, parent);
+CREATE TABLE pair (a PRIMARY KEY, b) WITHOUT ROWID;
 CREATE TABLE customer (id INTEGER PRIMARY KEY);
 CREATE TABLE invoice (id INTEGER PRIMARY KEY, customer REFERENCES customer ON DELETE CASCADE ON UPDATE CASCADE);
 CREATE TABLE note (id INTEGER PRIMARY KEY, customer REFERENCES customer ON DELETE SET NULL ON UPDATE SET DEFAULT)
@@ -325,6 +346,10 @@ SALE = [
     *(f"INSERT INTO {table} (customer) SELECT max(id) FROM customer" for table in ("invoice", "note")),
 ]
 ACTIONS = ["DELETE FROM customer WHERE id % 3 = 0", "UPDATE customer SET id = id + 1 WHERE id = (SELECT max(id) FROM customer)"]
+REFILLS = [
+    ["REPLACE INTO customer SELECT id FROM customer"],
+    ["DELETE FROM customer", "INSERT INTO customer SELECT customer FROM invoice UNION SELECT customer FROM note"],
+]
 REBUILD = [
     "CREATE TABLE new (id INTEGER PRIMARY KEY)",
     "INSERT INTO new SELECT id FROM customer",
@@ -388,12 +413,29 @@ class Shop:
         if not side.connection.in_transaction:
             self.enforced = value
 
+    def run_without_keys(self, side, statements, is_script):
+        """A transaction that says OFF does what it does on a file, but commits no orphans."""
+        self.run(side, ["BEGIN", "PRAGMA foreign_keys = OFF", *statements], is_script=False)
+        self.requested, rows = "OFF", run_statement(side, SHOP_STATE, ())
+        if side is self.theirs and side.execute("PRAGMA foreign_key_check", ()).fetchall():
+            roll_back(side)
+            return rows, "orphans"
+        try:
+            self.run(side, ["COMMIT"], is_script)
+        except db.IntegrityError:
+            roll_back(side)
+            return rows, "orphans"
+        return rows, "committed"
+
     def next_step(self, may_set_foreign_keys):
         choose = self.choose
         is_script, value = choose.random() < 0.4, choose.choice(["ON", "OFF"])
         lists = [SALE, SALE, REBUILD, [MAKE_SCRATCH, choose.choice(SCRATCH)], [choose.choice(PRAGMAS)]]
         statements = choose.choice([*lists, [choose.choice(ACTIONS)]] if self.enforced else lists)
+        unkeyed = [sql for _ in range(2) for sql in choose.choice([SALE, REBUILD, [choose.choice(ACTIONS)], *REFILLS])]
+        may_suspend = not self.enforced and not self.theirs.connection.in_transaction
         steps = [
+            (8 * may_suspend, unkeyed, lambda side: self.run_without_keys(side, unkeyed, is_script)),
             (10, statements, lambda side: self.run(side, statements, is_script)),
             (8, *random_step(choose)),
             (3, "commit", lambda side: side.call(side.connection.commit())),

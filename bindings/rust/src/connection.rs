@@ -35,6 +35,14 @@ pub enum ForeignKeys {
     KeepRows = ffi::FOREIGN_KEYS_KEEP_ROWS,
     /// All statements run without foreign keys.
     Off = ffi::FOREIGN_KEYS_OFF,
+    /// A transaction runs without foreign keys, and its commit fails if it leaves new orphans. Other statements run as with
+    /// `KeepRows`.
+    AtCommit = ffi::FOREIGN_KEYS_AT_COMMIT,
+    /// As `AtCommit`. The commit also fails if more foreign keys would refer to a missing table, or to columns that are missing or
+    /// not unique.
+    AtCommitStrict = ffi::FOREIGN_KEYS_AT_COMMIT_STRICT,
+    /// As `Default`, but `PRAGMA foreign_keys` inside a transaction affects only DROP TABLE.
+    Fixed = ffi::FOREIGN_KEYS_FIXED,
 }
 
 /// Says who answers a connection's reads (docs/using/reads.md). Without a node in this process it is always the leader.

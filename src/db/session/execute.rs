@@ -282,9 +282,10 @@ impl Session {
         call: &mut Call<'_>,
         deadline: Instant,
     ) -> Attempt<Changes> {
+        let suspension = self.leader.transaction.suspension().copied();
         let compiled = call
             .only_compiles()
-            .then(|| self.settings.foreign_keys.for_compiling(statement));
+            .then(|| self.settings.foreign_keys.for_compiling(statement, suspension));
         let effect = compiled.as_ref().unwrap_or(statement);
         self.leader.skip_release_before(effect);
         self.leader.apply(&self.settings, &mut self.state, deadline)?;
@@ -300,6 +301,11 @@ impl Session {
             survey::before(self, effect, is_distant_begin, deadline)?;
         }
         if failure::may_change(effect) {
+            if let Some(check) = suspension.and_then(|it| it.check)
+                && self.leader.transaction.is_committed_by(&effect.kind)
+            {
+                self.check_orphans(check, deadline)?;
+            }
             self.leader.check_returning(effect, deadline)?;
             self.leader.renew_token(deadline)?;
             self.state.note_write(effect);
@@ -318,7 +324,7 @@ impl Session {
     }
 
     fn send_begin(&mut self, begin: &Statement<'_>, call: &Call<'_>, deadline: Instant) -> Attempt<Changes> {
-        let needs_more = |next| self.settings.foreign_keys.are_off_for(next) || self.state.may_refuse(next);
+        let needs_more = |next| self.settings.foreign_keys.are_off_for(next, None) || self.state.may_refuse(next);
         let first = match call {
             Call::Begin(first) => first.filter(|first| !needs_more(first.statement)),
             _ => None,
@@ -440,7 +446,7 @@ impl Session {
                 .add(Count::RowsChanged, changes.rows_affected.unsigned_abs());
         }
         self.state.note_counters(statement, self.leader.reported_rowid.take());
-        self.settings.note(statement, was_inside);
+        self.settings.note(statement, self.leader.transaction.suspension());
         if self.state.note_objects(statement, was_inside) {
             self.copy.connection.forget_pragmas();
         }

@@ -1,7 +1,14 @@
 //! Decides which statements run without foreign keys, from the mode and the PRAGMAs of the caller.
 
+mod orphans;
+
+use crate::db::session::failure::code;
 use crate::db::session::saved::{Flag, Saved};
 use crate::db::sql::{Kind as Sql, Statement, Variant};
+use crate::error::Error;
+
+/// SQLite's code for a violated foreign key.
+pub(super) const CONSTRAINT_FOREIGNKEY: i32 = 787;
 
 /// The statements that a session runs without foreign keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -13,6 +20,34 @@ pub(crate) enum ForeignKeyMode {
     KeepRows,
     /// All statements.
     Off,
+    /// All statements of a transaction, whose commit makes up for that. Outside one, as under `KeepRows`.
+    AtCommit { is_strict: bool },
+    /// As under `Default`, but no PRAGMA suspends foreign keys. It suits sessions that share their setting.
+    Fixed,
+}
+
+/// Why a commit has to look for new orphans. A later variant includes the checks of the earlier ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Check {
+    Pragma,
+    Migration,
+    /// The commit also refuses new keys to a missing table, or to columns that are not unique.
+    StrictMigration,
+}
+
+/// What a transaction has done to its foreign keys. It is part of the open transaction, and so ends with it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Suspension {
+    /// Whether the transaction's latest PRAGMA has said OFF while foreign keys were on only by default. SQLite ignores that
+    /// PRAGMA, but a file would have had no foreign keys in the first place.
+    pub(super) is_active: bool,
+    /// Is set before the first change that runs without foreign keys, because a failed one may keep some rows.
+    pub(super) check: Option<Check>,
+}
+
+/// A trigger can raise the same text after it has changed rows, but not with this code.
+pub(super) fn is_mismatch(error: &Error) -> bool {
+    error.sqlite_code() == code::ERROR as i32 && error.message().starts_with("foreign key mismatch")
 }
 
 /// What the caller wants. It outlasts the connection.
@@ -23,6 +58,8 @@ pub(in crate::db) struct ForeignKeys {
     is_requested_off: bool,
     /// Whether the latest PRAGMA that took effect has said ON.
     is_switched_on: bool,
+    /// Whether the latest PRAGMA that took effect has said OFF.
+    is_switched_off: bool,
     /// Whether the caller has read the setting while it was on only by default. On a file it would have read OFF.
     has_read_default: bool,
     /// Whether the open transaction has changed rows, and so may violate a deferred foreign key.
@@ -33,8 +70,8 @@ impl ForeignKeys {
     /// Returns true if DROP TABLE must leave the rows of other tables alone.
     pub(in crate::db) fn keep_rows(&self) -> bool {
         match self.mode {
-            ForeignKeyMode::Default => self.is_requested_off,
-            ForeignKeyMode::KeepRows => self.is_requested_off || !self.is_switched_on,
+            ForeignKeyMode::Default | ForeignKeyMode::Fixed => self.is_requested_off,
+            ForeignKeyMode::KeepRows | ForeignKeyMode::AtCommit { .. } => self.is_requested_off || !self.is_switched_on,
             ForeignKeyMode::Off => true,
         }
     }
@@ -51,17 +88,35 @@ impl ForeignKeys {
     }
 
     pub(super) fn resume(&mut self, saved: &Saved) {
+        let mut pragmas = saved.pragmas.iter().rev();
         *self = Self {
             mode: self.mode,
             is_requested_off: saved.has(Flag::KeysRequestedOff),
             is_switched_on: saved.has(Flag::KeysSwitchedOn),
+            is_switched_off: pragmas.find_map(|(_, sql)| Statement::of(sql).requests_foreign_keys()) == Some(false),
             has_read_default: saved.has(Flag::KeysDefaultRead),
             may_have_violations: false,
         };
     }
 
-    /// Records a successful statement.
-    pub(super) fn note(&mut self, statement: &Statement<'_>, in_transaction: bool) {
+    /// Records a statement that is about to run in a transaction.
+    #[inline]
+    pub(super) fn note_attempt(&self, statement: &Statement<'_>, suspension: &mut Suspension) {
+        let check = match self.mode {
+            ForeignKeyMode::Off => return,
+            ForeignKeyMode::AtCommit { is_strict: true } => Check::StrictMigration,
+            ForeignKeyMode::AtCommit { .. } => Check::Migration,
+            _ if suspension.is_active => Check::Pragma,
+            _ => return,
+        };
+        if matches!(statement.kind, Sql::Insert | Sql::Change | Sql::Other) {
+            suspension.check = suspension.check.max(Some(check));
+        }
+    }
+
+    /// Records a successful statement. `suspension` is that of the transaction in which it has run.
+    pub(super) fn note(&mut self, statement: &Statement<'_>, suspension: Option<&mut Suspension>) {
+        let in_transaction = suspension.is_some();
         let changes_rows = matches!(statement.kind, Sql::Insert | Sql::Change);
         self.may_have_violations = in_transaction && (self.may_have_violations || changes_rows);
         if statement.kind != Sql::Pragma {
@@ -71,8 +126,11 @@ impl ForeignKeys {
             // Migration tools read the setting, switch it off, and put back what they have read.
             let restores_default = self.has_read_default && self.is_requested_off;
             self.is_requested_off = !is_on;
-            if !in_transaction {
-                self.is_switched_on = is_on && !restores_default;
+            if let Some(suspension) = suspension {
+                let is_default = !self.is_switched_on && !self.is_switched_off;
+                suspension.is_active = !is_on && is_default && self.mode != ForeignKeyMode::Fixed;
+            } else {
+                (self.is_switched_on, self.is_switched_off) = (is_on && !restores_default, !is_on);
                 self.has_read_default &= !self.is_switched_on;
             }
         } else if statement.last_name() == "foreign_keys" {
@@ -80,20 +138,32 @@ impl ForeignKeys {
         }
     }
 
-    pub(super) fn are_off_for(&self, statement: &Statement<'_>) -> bool {
-        match self.mode {
+    /// `suspension` is None outside a transaction.
+    pub(super) fn are_off_for(&self, statement: &Statement<'_>, suspension: Option<Suspension>) -> bool {
+        let are_off_for_all = match self.mode {
+            ForeignKeyMode::Off => true,
+            // A leader of go-dqlite can switch only before the transaction.
+            ForeignKeyMode::AtCommit { .. } => suspension.is_some() || statement.controls_transaction(),
+            _ => suspension.is_some_and(|it| it.is_active),
+        };
+        if are_off_for_all {
             // The caller's PRAGMA sets the state that is restored later.
-            ForeignKeyMode::Off => statement.requests_foreign_keys().is_none(),
+            statement.requests_foreign_keys().is_none()
+        } else if statement.renames() {
             // With foreign keys, references follow a table that is moved aside, in spite of PRAGMA legacy_alter_table.
-            _ if statement.renames() => self.is_requested_off || !self.is_switched_on,
-            _ if !self.keep_rows() => false,
-            _ => statement.variant == Variant::WithoutForeignKeys || statement.drops_table(),
+            self.is_requested_off || !self.is_switched_on
+        } else {
+            self.keep_rows() && (statement.variant == Variant::WithoutForeignKeys || statement.drops_table())
         }
     }
 
+    pub(super) fn waits_for_commit(&self) -> bool {
+        matches!(self.mode, ForeignKeyMode::AtCommit { .. })
+    }
+
     /// Returns a read that needs the same foreign keys as `statement`.
-    pub(super) fn for_compiling<'a>(&self, statement: &Statement<'a>) -> Statement<'a> {
-        match self.are_off_for(statement) {
+    pub(super) fn for_compiling<'a>(&self, statement: &Statement<'a>, suspension: Option<Suspension>) -> Statement<'a> {
+        match self.are_off_for(statement, suspension) {
             true => statement.without_foreign_keys().as_read(),
             false => statement.as_read(),
         }
@@ -101,6 +171,6 @@ impl ForeignKeys {
 
     /// SQLite counts the violations of deferred foreign keys. DROP TABLE subtracts those of its rows only if it runs with them.
     pub(super) fn may_settle_violations(&self) -> bool {
-        self.may_have_violations && self.mode != ForeignKeyMode::Off
+        self.may_have_violations && self.mode != ForeignKeyMode::Off && !self.waits_for_commit()
     }
 }

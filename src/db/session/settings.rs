@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use dqlitepy_common::sql::ANNOUNCED_WRITE;
 
-use super::foreign_keys::ForeignKeys;
+use super::foreign_keys::{ForeignKeys, Suspension};
 use crate::db::sql::{Setting, Statement, Variant};
 use crate::limits;
 use crate::statements::restriction::Restriction;
@@ -138,8 +138,8 @@ impl Settings {
     }
 
     /// Stores the value that a successful PRAGMA has set.
-    pub(super) fn note(&mut self, statement: &Statement<'_>, in_transaction: bool) {
-        self.foreign_keys.note(statement, in_transaction);
+    pub(super) fn note(&mut self, statement: &Statement<'_>, suspension: Option<&mut Suspension>) {
+        self.foreign_keys.note(statement, suspension);
         match statement.setting() {
             Some(Setting::BusyTimeout(Some(time))) => self.busy = Busy::Limit(time),
             Some(Setting::Autocheckpoint(Some(pages))) => self.autocheckpoint = pages,

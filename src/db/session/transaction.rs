@@ -1,6 +1,7 @@
 //! Tracks whether a connection is inside a transaction, based on the statements that succeeded.
 
 use super::failure::was_stopped;
+use super::foreign_keys::Suspension;
 use crate::db::sql::Kind;
 use crate::error::{self, Error, Result};
 
@@ -45,6 +46,7 @@ pub(crate) enum Transaction {
         explicit: bool,
         is_read_only: bool,
         savepoints: Vec<String>,
+        suspension: Suspension,
     },
     /// The connection was lost inside a transaction. Statements fail until ROLLBACK, so that they do not run in autocommit mode.
     Lost { reason: String, cause: Cause },
@@ -57,6 +59,14 @@ impl Transaction {
 
     pub(super) fn is_read_only(&self) -> bool {
         matches!(self, Self::Open { is_read_only: true, .. })
+    }
+
+    /// Returns None unless a transaction is open.
+    pub(super) fn suspension(&mut self) -> Option<&mut Suspension> {
+        match self {
+            Self::Open { suspension, .. } => Some(suspension),
+            _ => None,
+        }
     }
 
     pub(super) fn cause_of_loss(&self) -> Option<Cause> {
@@ -145,6 +155,7 @@ impl Transaction {
             explicit: !matches!(by, Kind::Savepoint(_)),
             is_read_only: *by == Kind::BeginReadOnly,
             savepoints: Vec::new(),
+            suspension: Suspension::default(),
         }
     }
 

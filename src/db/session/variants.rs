@@ -4,7 +4,7 @@ use dqlitepy_common::sql::UNANNOUNCED_WRITE;
 
 use super::Session;
 use super::connection::Role;
-use super::failure::code;
+use super::foreign_keys::is_mismatch;
 use crate::db::sql::{Kind as Sql, Statement, Variant};
 use crate::error::Error;
 
@@ -27,9 +27,4 @@ pub(super) fn after<'a>(session: &Session, statement: &Statement<'a>, error: &Er
         }
         _ => None,
     }
-}
-
-/// A trigger can raise the same text after it has changed rows, but not with this code.
-fn is_mismatch(error: &Error) -> bool {
-    error.sqlite_code() == code::ERROR as i32 && error.message().starts_with("foreign key mismatch")
 }

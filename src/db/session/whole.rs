@@ -95,7 +95,9 @@ impl Session {
     }
 
     fn can_send(&self, whole: Whole<'_>) -> bool {
-        self.leader.keeps_receipts() && !whole.statements.iter().any(|(it, _)| self.state.may_refuse(it))
+        self.leader.keeps_receipts()
+            && !self.settings.foreign_keys.waits_for_commit()
+            && !whole.statements.iter().any(|(it, _)| self.state.may_refuse(it))
     }
 
     pub(super) fn send_whole(

@@ -18,12 +18,13 @@ _LOCKED_OUT = (
 _BUSY = SQL + 5
 
 _FOREIGN_KEYS = r"""(?i)\bPRAGMA\s+foreign_keys\s*[=(]\s*['"]?(\w+)"""
+_ENDING = r"(?i)(?:\A|;)\s*(?:COMMIT|END|ROLLBACK)\b"
 
 # The statements whose result differs from sqlite3's after such a PRAGMA, and their warning.
 _IGNORED_OFF = (
     r"\b(?:DELETE\s+FROM|REPLACE\s+INTO|OR\s+REPLACE)\b",
-    "deleting rows runs the actions of foreign keys: PRAGMA foreign_keys = OFF had no effect, because unlike in sqlite3 a "
-    "transaction was open. Call commit() before that PRAGMA",
+    "deleting rows runs the actions of foreign keys: PRAGMA foreign_keys = OFF had no lasting effect, because unlike in "
+    "sqlite3 a transaction was open. Call commit() before that PRAGMA",
 )
 _IGNORED_ON = (
     r"\b(?:INSERT|REPLACE|UPDATE|DELETE)\b",
@@ -132,7 +133,8 @@ class ForeignKeysWatch:
     """Warns of changes after a PRAGMA foreign_keys that a transaction makes ineffective only here, or only in sqlite3."""
 
     def __init__(self) -> None:
-        self._are_off = False
+        self._are_off = self._are_chosen = False
+        self._suspended_in: CommitWatch | None = None  # the transaction in which the library follows the latest OFF
         self.difference: tuple[str, str] | None = None
 
     def note(self, sql: str, transaction: CommitWatch | None, *, is_open_only_in_sqlite3: bool) -> None:
@@ -141,12 +143,16 @@ class ForeignKeysWatch:
                 wants_off = part.upper() in ("OFF", "0", "NO", "FALSE")
                 if not (transaction and transaction.is_missing_in_sqlite3):
                     self._are_off = wants_off
+                self._are_chosen |= transaction is None
+                self._suspended_in = transaction if wants_off and not self._are_chosen else None
                 if wants_off != self._are_off:
                     self.difference = _IGNORED_OFF if wants_off else _IGNORED_ON
                 else:
                     self.difference = _APPLIED_ON if is_open_only_in_sqlite3 and not wants_off else None
             elif self.difference:
                 statements, message = self.difference
-                if re.search(statements, part, re.IGNORECASE):
+                if self._suspended_in is not transaction or re.search(_ENDING, part):
+                    self._suspended_in = None
+                if not self._suspended_in and re.search(statements, part, re.IGNORECASE):
                     self.difference = None
                     warn(message, may_raise=True)

@@ -8,6 +8,7 @@ use std::time::Instant;
 use super::Connection;
 use super::statements::exec_sql;
 use crate::db::session::failure::{Failed, code};
+use crate::db::session::foreign_keys::CONSTRAINT_FOREIGNKEY;
 use crate::db::session::{Attempt, Changes};
 use crate::db::sql::Statement;
 use crate::error::Error;
@@ -22,8 +23,6 @@ const SCHEMA_COUNTS: &str = "WITH t AS (SELECT name FROM main.sqlite_master WHER
         WHERE type = 'trigger'), \
     (SELECT count(*) FROM t, pragma_foreign_key_list(t.name, 'main') AS k WHERE lower(k.[table]) NOT IN \
         (SELECT lower(name) FROM t))";
-
-const CONSTRAINT_FOREIGNKEY: i32 = 787;
 
 pub(super) const CHOOSE: &str = "To keep them, as for the rebuild of a table, run PRAGMA foreign_keys = OFF before BEGIN. To \
     let them change, run PRAGMA foreign_keys = ON outside a transaction";

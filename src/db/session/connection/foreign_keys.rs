@@ -2,7 +2,7 @@
 //!
 //! SQLite ignores `PRAGMA foreign_keys` inside a transaction, and DROP TABLE then deletes the rows that refer to the table. So the
 //! session remembers what its caller has asked for, and switches foreign keys off before such a statement and on before the next
-//! one. Leaders of go-dqlite can switch only outside a transaction; inside one, `cascade` protects the rows.
+//! one. Leaders of go-dqlite can switch only outside a transaction; inside one, `cascade` and `refuse_actions` protect the rows.
 
 use std::time::Instant;
 
@@ -10,9 +10,20 @@ use dqlitepy_common::sql::quoted_text;
 
 use super::Connection;
 use super::cascade::{CHOOSE, Dropping, OLD_LEADER};
+use super::statements::query_sql;
 use crate::db::session::Attempt;
-use crate::db::session::foreign_keys::ForeignKeys;
-use crate::db::sql::{Kind as Sql, Statement};
+use crate::db::session::failure::Failed;
+use crate::db::session::foreign_keys::{CONSTRAINT_FOREIGNKEY, ForeignKeys};
+use crate::db::sql::{Kind as Sql, Statement, words};
+use crate::error::{Error, Result};
+use crate::wire::{Params, Value};
+
+/// Counts the foreign keys whose actions change rows, and the definitions through which a plain INSERT can start one.
+const ACTIONS: &str = "SELECT \
+    (SELECT count(*) FROM main.sqlite_master AS t, pragma_foreign_key_list(t.name, 'main') AS k \
+        WHERE k.on_delete GLOB '[CS]*' OR k.on_update GLOB '[CS]*'), \
+    (SELECT count(*) FROM (SELECT type, sql FROM main.sqlite_master UNION ALL SELECT type, sql FROM sqlite_temp_master) \
+        WHERE type = 'trigger' OR instr(upper(sql), 'REPLACE'))";
 
 /// What the session has done to the foreign keys of its present connection.
 #[derive(Default)]
@@ -36,7 +47,11 @@ impl Connection {
             return Ok(None);
         }
         let drops_table = statement.drops_table();
-        if !wanted.are_off_for(statement) {
+        let suspension = self.transaction.suspension().map(|suspension| {
+            wanted.note_attempt(statement, suspension);
+            *suspension
+        });
+        if !wanted.are_off_for(statement, suspension) {
             self.switch_back(deadline)?;
             let is_guarded = drops_table && !wanted.allow_cascade();
             return is_guarded
@@ -49,11 +64,57 @@ impl Connection {
         if !self.live.switch.is_known_off && drops_table {
             return self.begin_guarded_drop(OLD_LEADER, deadline).map(Some);
         }
+        if !self.live.switch.is_known_off && suspension.is_some_and(|it| it.is_active) {
+            self.refuse_actions(statement, deadline)?;
+        }
         let could_run_with = drops_table && self.is_inside() && self.live.switch.must_restore && self.can_switch();
         if could_run_with && wanted.may_settle_violations() && !self.is_parent(&statement.last_name(), deadline)? {
             self.switch_back(deadline)?;
         }
         Ok(None)
+    }
+
+    /// Fails if `statement` may start an action such as ON DELETE CASCADE.
+    #[cold]
+    fn refuse_actions(&mut self, statement: &Statement<'_>, deadline: Instant) -> Attempt<()> {
+        if !matches!(statement.kind, Sql::Insert | Sql::Change) {
+            return Ok(());
+        }
+        let [actions, detours] = self.integers(ACTIONS, deadline)?;
+        let changes_rows = |word: &str| word.eq_ignore_ascii_case("REPLACE") || word.eq_ignore_ascii_case("UPDATE");
+        let only_adds = statement.kind == Sql::Insert && detours == 0 && !words(statement.text).any(changes_rows);
+        if actions == 0 || only_adds {
+            return Ok(());
+        }
+        let text = format!("the statement could run the actions of foreign keys; nothing was changed. {OLD_LEADER}");
+        Err(Failed::Refused(Error::sql(CONSTRAINT_FOREIGNKEY, text)))
+    }
+
+    /// Runs a query of the library with `N` columns, and passes each row as texts. NULL becomes the empty text.
+    pub(in crate::db::session) fn each_row<const N: usize>(
+        &mut self,
+        sql: &str,
+        deadline: Instant,
+        mut take: impl FnMut([String; N]) -> Result<()>,
+    ) -> Attempt<()> {
+        let mut row = [const { String::new() }; N];
+        let mut add = |column: usize, value: Value<'_>| {
+            match (row.get_mut(column), value) {
+                (Some(text), Value::Text(bytes)) => *text = String::from_utf8_lossy(bytes).into_owned(),
+                (Some(text), Value::Integer(number)) => *text = number.to_string(),
+                _ => {}
+            }
+            match column + 1 == N {
+                true => take(row.each_mut().map(std::mem::take)),
+                false => Ok(()),
+            }
+        };
+        self.receive_values(
+            Some(&query_sql(sql, Params::NONE)),
+            &Statement::READ,
+            &mut add,
+            deadline,
+        )
     }
 
     /// Returns true if a foreign key in any schema refers to a table of this name.
