@@ -286,6 +286,5 @@ assert ctypes.CDLL(getattr(_sqlite3, "__file__", None)).sqlite3_shutdown() == 0
 libdqlitepy.register_vfs()
 print(sqlite3.connect(sys.argv[1]).execute("SELECT count(*) FROM sqlite_schema").fetchall())
 """
-    assert support.run_python(
-        code, marker(tmp_path / "app.db", address=address, dir="data")
-    ) == (0, "[(0,)]\n", "")
+    status, out, err = support.run_python(code, marker(tmp_path / "app.db", address=address, dir="data"))
+    assert (status, out, ["starts a new, empty cluster" in line for line in err.splitlines()]) == (0, "[(0,)]\n", [True])

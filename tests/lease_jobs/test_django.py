@@ -1,9 +1,12 @@
 """The lease of the Django backend. Each case has a process, because Django's settings are global."""
 
+import re
+
 import pytest
 from support import run_python
 from support.seeds import chosen_seed
 
+REFUSAL = re.compile(r"libdqlitepy: error: database \w+: this instance of the program has lost its lease; nothing was changed\n")
 SITE = """
 import asyncio, os, sqlite3, sys, threading
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -208,7 +211,8 @@ QUICK = list(CASES)[:3]
     ids=lambda case: case.replace(",", "").replace(" ", "_"),
 )
 def test_django(case, address, tmp_path):
-    assert run_python(SITE + CASES[case], address, str(chosen_seed(1)), cwd=tmp_path) == (0, "", "")
+    code, out, err = run_python(SITE + CASES[case], address, str(chosen_seed(1)), cwd=tmp_path)
+    assert (code, out, REFUSAL.sub("", err)) == (0, "", "")
 
 
 def test_a_refusal_is_recognized_by_its_code(address, tmp_path):
@@ -241,11 +245,13 @@ with lease("job", seconds=600):
     assert errors() == ["LeaseLostError"] * 2
     assert errors("SELECT * FROM missing") == ["OperationalError"] * 2
 """
-    assert run_python(SITE + case, address, cwd=tmp_path) == (0, "", "")
+    code, out, err = run_python(SITE + case, address, cwd=tmp_path)
+    assert (code, out, REFUSAL.sub("", err)) == (0, "", "") and REFUSAL.match(err)
 
 
 @pytest.mark.long
 @pytest.mark.xfail(strict=True, raises=AssertionError, reason="docs/reference/dangers.md")
 def test_a_schedulers_other_jobs_write_after_a_block(address, tmp_path):
     case = SCHEDULER + "print(asyncio.run(context_of_a_later_job(copy_context)).run(can_write))"
-    assert run_python(SITE + case, address, cwd=tmp_path) == (0, "True\n", "")
+    code, out, err = run_python(SITE + case, address, cwd=tmp_path)
+    assert (code, out, REFUSAL.sub("", err)) == (0, "True\n", "")

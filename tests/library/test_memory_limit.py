@@ -139,7 +139,9 @@ def test_the_extension_takes_a_limit_and_reports_a_full_database(tmp_path, addre
         print(db.execute("SELECT count(*) FROM t").fetchone()[0])
     """
     uri = f"file:{tmp_path}/a.db?vfs=dqlitepy&address={address}&dir={tmp_path}/node&memory_limit_mb=16&storage=memory"
-    assert run_python(textwrap.dedent(code), uri) == (0, "database or disk is full\n11\n", "")
+    status, out, err = run_python(textwrap.dedent(code), uri)
+    assert (status, out) == (0, "database or disk is full\n11\n")
+    assert err and all(line.startswith("libdqlitepy: ") and "memory limit" in line for line in err.splitlines()), err
 
 
 @pytest.mark.parametrize("snapshots", [None, (8, 8)], ids=["log", "snapshot"])
