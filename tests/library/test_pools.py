@@ -80,6 +80,9 @@ def test_a_follower_reads_without_the_leader_or_a_new_connection(tmp_path):
         def local_reads():
             return metric_value(libdqlitepy.metrics(), "node_linearizable_reads_total", address=nodes[1].address)
 
+        def connections():
+            return metric_value(libdqlitepy.metrics(), "node_connections_total", address=nodes[1].address)
+
         def sessions():
             return {it.id: it.member for it in client.sessions().sessions if it.database == "a.db"}
 
@@ -91,11 +94,14 @@ def test_a_follower_reads_without_the_leader_or_a_new_connection(tmp_path):
         # Any request to the leader would now need a new session.
         (on_leader,) = (number for number, member in before.items() if member == nodes[0].address)
         client.end_session(on_leader)
+        opened = connections()
         for number in range(5):
             db.reset()
             assert run(db, f"SELECT a + {number} FROM t") == ([(1 + number,)], 0, None) and db.state().saved == ""
         assert local_reads() == reads + 5
-        assert sessions().keys() | {on_leader} == before.keys()
+        assert connections() == opened >= 2
+        # Each user of the copy's connection has another id.
+        assert list(sessions().values()) == [nodes[1].address] and not sessions().keys() & before.keys()
 
 
 def test_the_next_user_cannot_read_the_cached_statements(db):
