@@ -1870,8 +1870,10 @@ int dqlitepy_statement_query(dqlitepy_handle statement, dqlitepy_handle *rows_ou
 /**
  * Adds the currently bound values as one parameter set for dqlitepy_statement_exec_batch. The values stay bound.
  *
+ * Beyond 8 MiB, the sets wait in a nameless file in SQLITE_TMPDIR or TMPDIR, or in memory if no file can be written.
+ *
  * @param statement the statement
- * @note Does not block.
+ * @note Does not wait for the cluster.
  * @return as dqlitepy_statement_bind_null
  */
 int dqlitepy_statement_add_batch(dqlitepy_handle statement);
@@ -2861,9 +2863,9 @@ char *dqlitepy_version_string(void);
  * too, unless the node is the only member of its cluster. To move any other node to a new address, use
  * dqlitepy_node_change_address.
  *
- * Without a certificate this node serves everybody who reaches its port, as dqlitepy documents. To get the rule of dqlitepy_open,
- * set the option `require_tls` to `auto`: the node then starts only on loopback, and serves only its own user and root. The value
- * `maintenance` is for the program's commands (docs/operating/security.md).
+ * Without a certificate, a node on loopback serves only its own user and root, unless the option `require_tls` is `no`. Beyond
+ * loopback it serves everybody who reaches its port, as dqlitepy documents. With `auto`, the rule of dqlitepy_open, it does not
+ * start there. The value `maintenance` is for the program's commands (docs/operating/security.md).
  *
  * @param id the node's raft id: not 0, and the same at every start
  * @param address NUL-terminated UTF-8 "host:port" at which other nodes and clients reach the node. With port 0 the kernel
@@ -3284,6 +3286,38 @@ int dqlitepy_node_set_replay(dqlitepy_handle handle,
 int dqlitepy_node_query_exact(dqlitepy_handle handle,
                               const char *sql,
                               char **json_out);
+
+/**
+ * Like dqlitepy_node_query, with a pickle in place of JSON. Python's `pickle.loads` makes the same list of dictionaries of it as
+ * `json.loads` makes of that JSON, in less time. The pickle has protocol 3, and calls only `str`.
+ *
+ * @param handle a running node with an open database
+ * @param sql as for dqlitepy_node_query
+ * @param pickle_out receives the bytes, which the caller frees with dqlitepy_free; NULL on failure
+ * @param size_out receives their number
+ * @note Blocks as dqlitepy_node_exec.
+ * @return as dqlitepy_node_exec
+ */
+int dqlitepy_node_query_pickle(dqlitepy_handle handle,
+                               const char *sql,
+                               char **pickle_out,
+                               uint64_t *size_out);
+
+/**
+ * Like dqlitepy_node_query_pickle, on a session. The pickle is a pair: the list of the columns' names, and a list with a tuple
+ * for each row. Equal names stay equal.
+ *
+ * @param session the session
+ * @param sql as for dqlitepy_node_query
+ * @param pickle_out receives the bytes, which the caller frees with dqlitepy_free; NULL on failure
+ * @param size_out receives their number
+ * @note Blocks as dqlitepy_session_query and dqlitepy_rows_step, until all rows have arrived.
+ * @return as those functions
+ */
+int dqlitepy_session_query_pickle(dqlitepy_handle session,
+                                  const char *sql,
+                                  char **pickle_out,
+                                  uint64_t *size_out);
 
 /**
  * Returns a node's lifecycle state and cluster id as JSON.

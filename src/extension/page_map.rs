@@ -1,7 +1,6 @@
 //! Holds the pages of a transaction or of its journal: the first 32 MiB in memory, and further ones in a temporary file.
 
 use std::collections::BTreeMap;
-use std::env;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
@@ -80,7 +79,10 @@ impl PageMap {
     }
 
     fn write(&mut self, slot: u32, page: &Page) -> Option<Kept> {
-        let file = self.file.get_or_insert_with(temporary_file).clone()?;
+        let file = self
+            .file
+            .get_or_insert_with(|| unnamed_file::temporary().map(Arc::new))
+            .clone()?;
         file.write_all_at(page, offset(slot)).ok()?;
         self.slots = self.slots.max(slot + 1);
         Some(Kept::File(file, slot, checksum(page, 0)))
@@ -113,13 +115,4 @@ impl PageMap {
     pub(crate) fn clear(&mut self) {
         *self = Self::default();
     }
-}
-
-/// Creates a file without a name in the directory that SQLite would choose (sqlite.org/tempfiles.html, section 5).
-fn temporary_file() -> Option<Arc<File>> {
-    let chosen = ["SQLITE_TMPDIR", "TMPDIR"].into_iter().filter_map(env::var_os);
-    let chosen = chosen.filter(|dir| !dir.is_empty());
-    let mut dirs = chosen.chain(["/var/tmp", "/usr/tmp", "/tmp", "."].map(Into::into));
-    dirs.find_map(|dir| unnamed_file::create(dir.as_ref()).ok())
-        .map(Arc::new)
 }

@@ -402,8 +402,10 @@ pub unsafe extern "C" fn dqlitepy_statement_query(statement: dqlitepy_handle, ro
 
 /// Adds the currently bound values as one parameter set for dqlitepy_statement_exec_batch. The values stay bound.
 ///
+/// Beyond 8 MiB, the sets wait in a nameless file in SQLITE_TMPDIR or TMPDIR, or in memory if no file can be written.
+///
 /// @param statement the statement
-/// @note Does not block.
+/// @note Does not wait for the cluster.
 /// @return as dqlitepy_statement_bind_null
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_statement_add_batch(statement: dqlitepy_handle) -> c_int {

@@ -132,6 +132,12 @@ def test_a_batch_runs_once(db, proxy, what, marker):
     assert value(db) == 111
 
 
+def test_a_batch_in_a_temporary_file_is_repeated_whole(db, proxy):
+    proxy.lose("request", "COMMIT")
+    assert db.executemany("UPDATE counter SET n = n + length(?)", ([bytes(2**20)] for _ in range(10))).rowcount == 10
+    assert value(db) == 10 * 2**20
+
+
 def test_run_transaction_repeats_only_a_lost_transaction(leader, db, proxy):
     def increment(connection):
         connection.execute("UPDATE counter SET n = n + 1")

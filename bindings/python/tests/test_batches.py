@@ -1,8 +1,10 @@
 """executemany stores each row as it was when the iterator gave it."""
 
 import asyncio
+from itertools import chain
 
 import pytest
+from support import run_python
 
 import libdqlitepy as db
 from libdqlitepy import aio
@@ -96,3 +98,38 @@ def test_nothing_follows_a_row_that_ends_the_transaction(connection, schema, ins
         connection.executemany(insert, [(1,), (5,), (2,), (3,)])
     connection.rollback()
     assert connection.execute("SELECT a FROM u").fetchall() == [(5,)]
+
+
+def large_rows():
+    """Yields three parts of the library's temporary file, and a rest."""
+    for number in range(26):
+        yield number, number / 3, f"é{number}", None, bytes([number]) * 2**20
+
+
+def test_a_batch_beyond_the_memory_for_it_is_atomic(connection):
+    connection.executescript("CREATE TABLE t (a UNIQUE, b, c, d, e)")
+    insert = "INSERT INTO t VALUES (?, ?, ?, ?, substr(?, -2))"
+    with pytest.raises(db.IntegrityError):
+        connection.executemany(insert, chain(large_rows(), [(0,) * 5]))
+    assert connection.executemany(insert, large_rows()).rowcount == 26
+    assert connection.execute("SELECT * FROM t").fetchall() == [(*row[:4], row[4][-2:]) for row in large_rows()]
+
+
+GROWTH = """
+import re, sys, libdqlitepy as db
+def peak():
+    with open("/proc/self/status") as status:
+        return int(re.search(r"VmHWM:\\s*(\\d+)", status.read())[1]) >> 10
+connection = db.connect(addresses=sys.argv[1], database=sys.argv[2], autocommit=True)
+connection.execute("CREATE TABLE t (a)")
+before = peak()
+connection.executemany("INSERT INTO t VALUES (length(?))", ([b"x" * size] for size in [100_000] * 800))
+print(peak() - before)
+connection.close()
+"""
+
+
+def test_a_generators_rows_are_not_held_in_memory(node, database):
+    code, growth, _ = run_python(GROWTH, node.address, database)
+    assert code == 0
+    assert int(growth) < 50, "MiB for 76 MiB of rows"

@@ -1,11 +1,20 @@
 //! Creates files that have no name, and so vanish when they are closed.
 
+use std::env;
 use std::fs::{self, File};
 use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::process;
+
+/// Creates such a file in the directory that SQLite would choose (sqlite.org/tempfiles.html, section 5).
+pub fn temporary() -> Option<File> {
+    let chosen = ["SQLITE_TMPDIR", "TMPDIR"].into_iter().filter_map(env::var_os);
+    let chosen = chosen.filter(|dir| !dir.is_empty());
+    let mut dirs = chosen.chain(["/var/tmp", "/usr/tmp", "/tmp", "."].map(Into::into));
+    dirs.find_map(|dir| create(dir.as_ref()).ok())
+}
 
 /// Creates such a file in `dir`, for reading and writing. Where O_TMPFILE does not work, the file has a name for a moment.
 pub fn create(dir: &Path) -> io::Result<File> {

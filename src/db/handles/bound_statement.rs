@@ -6,6 +6,7 @@ use std::time::Instant;
 use dqlitepy_session_rules::policy::Tries;
 
 use crate::client::WakeSlot;
+use crate::db::handles::batch::{Batch, Set};
 use crate::db::handles::rows::{ResultRows, start};
 use crate::db::handles::session::SharedSession;
 use crate::db::session::bulk::{self, Sets};
@@ -28,22 +29,22 @@ const ROLLBACK_TO: &str = "ROLLBACK TO dqlitepy_batch";
 pub(crate) struct BoundStatement {
     session: Arc<SharedSession>,
     pub(super) sql: Arc<OwnedStatement>,
-    sets: Vec<Vec<Owned>>,
+    sets: Batch,
     /// The BEGIN that runs first, unless a transaction is open.
     begin: Option<&'static str>,
 }
 
 impl BoundStatement {
-    pub(crate) fn new(
+    pub(super) fn new(
         session: Arc<SharedSession>,
         sql: Arc<OwnedStatement>,
-        sets: Vec<Vec<Owned>>,
+        sets: impl Into<Batch>,
         begin: Option<&'static str>,
     ) -> Self {
         Self {
             session,
             sql,
-            sets,
+            sets: sets.into(),
             begin,
         }
     }
@@ -96,7 +97,7 @@ impl BoundStatement {
     }
 
     pub(super) fn first(&self) -> &[Owned] {
-        self.sets.first().map_or(&[], Vec::as_slice)
+        self.sets.latest().first().map_or(&[], Vec::as_slice)
     }
 }
 
@@ -163,14 +164,14 @@ pub(super) fn as_values(values: &[Owned]) -> Result<Vec<Value<'_>>> {
     memory::collect(values.iter().map(|value| Ok(value.as_value())), "values")
 }
 
-pub(crate) fn exec_batch(
+pub(super) fn exec_batch(
     session: &SharedSession,
     sql: &OwnedStatement,
-    sets: &[Vec<Owned>],
+    batch: &Batch,
     begin: Option<&str>,
 ) -> Result<i64> {
     let statement = sql.get();
-    if sets.is_empty() {
+    if batch.latest().is_empty() {
         // Without sets the statement never runs, so a deferred check of its text has to happen here.
         if session.defers_prepare() && bulk::fits(&statement) {
             session.call_sql(sql.text(), |core, deadline| core.compile(&statement, deadline))?;
@@ -182,13 +183,14 @@ pub(crate) fn exec_batch(
             "a batch runs statements that change rows, and this one does not",
         ));
     }
-    for set in sets {
+    // The stored sets were checked when they were added.
+    for set in batch.latest() {
         check_total(set, sql.text())?;
     }
     session.call_sql(sql.text(), |core, deadline| {
         let (inside, mut tries) = (begin.is_some() || core.in_transaction(), Tries::default());
         loop {
-            match run_batch(core, &statement, sets, begin, deadline) {
+            match run_batch(core, &statement, batch, begin, deadline) {
                 // The transaction was the batch's own, and nothing of it was kept.
                 Err(error) if !inside && error.kind() == Kind::TransactionLost => {
                     let time_left = deadline.saturating_duration_since(Instant::now());
@@ -206,7 +208,7 @@ pub(crate) fn exec_batch(
 fn run_batch(
     core: &mut Session,
     statement: &Statement<'_>,
-    sets: &[Vec<Owned>],
+    batch: &Batch,
     begin: Option<&str>,
     deadline: Instant,
 ) -> Result<i64> {
@@ -218,26 +220,31 @@ fn run_batch(
     };
     let control = |core: &mut Session, sql: &str| core.exec(&Statement::of(sql), deadline).map(drop);
     let parameters = core.prepare(statement, deadline)?;
-    sets.iter().try_for_each(|set| check_count(parameters, set.len()))?;
-    let sets = Sets {
-        count: sets.len(),
-        width: parameters as usize,
-        value: &|set, at| sets[set][at].as_value(),
-    };
+    let mut stored = batch.stored();
+    let first = stored.next().transpose()?;
     let mut has_started = false;
-    let done = core.batch_after_begin(begin, savepoint, statement, sets, deadline, |core| {
-        match savepoint {
-            Some(savepoint) => core.exec_deferred(savepoint, deadline)?,
-            // The caller has seen nothing, so `exec_batch` can repeat the whole transaction.
-            None => core.replay.stop_recording(),
-        }
-        has_started = true;
-        let rows = core.exec_many(statement, sets, deadline)?;
-        match inside {
-            true => core.exec_deferred(RELEASE, deadline)?,
-            false => control(core, "COMMIT")?,
-        }
-        Ok(rows)
+    let done = with_sets(first.as_deref().unwrap_or(batch.latest()), parameters, |sets| {
+        core.batch_after_begin(begin, savepoint, statement, sets, deadline, |core| {
+            match savepoint {
+                Some(savepoint) => core.exec_deferred(savepoint, deadline)?,
+                // The caller has seen nothing, so `exec_batch` can repeat the whole transaction.
+                None => core.replay.stop_recording(),
+            }
+            has_started = true;
+            let mut rows = core.exec_many(statement, sets, deadline)?;
+            let mut run = |part: &[Set]| with_sets(part, parameters, |sets| core.exec_many(statement, sets, deadline));
+            for part in stored {
+                rows = rows.saturating_add(run(&part?)?);
+            }
+            if first.is_some() {
+                rows = rows.saturating_add(run(batch.latest())?);
+            }
+            match inside {
+                true => core.exec_deferred(RELEASE, deadline)?,
+                false => control(core, "COMMIT")?,
+            }
+            Ok(rows)
+        })
     });
     if done.is_ok() || !has_started {
         return done;
@@ -252,6 +259,16 @@ fn run_batch(
         }
     }
     done
+}
+
+/// Calls `run` with a part of a batch, unless one of its sets has the wrong number of values.
+fn with_sets(part: &[Set], parameters: u64, run: impl FnOnce(Sets<'_>) -> Result<i64>) -> Result<i64> {
+    part.iter().try_for_each(|set| check_count(parameters, set.len()))?;
+    run(Sets {
+        count: part.len(),
+        width: parameters as usize,
+        value: &|set, at| part[set][at].as_value(),
+    })
 }
 
 /// Returns the error for a batch whose automatically opened transaction was rolled back. Nothing was committed, so the caller may

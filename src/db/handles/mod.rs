@@ -1,5 +1,6 @@
 //! Implements the objects behind session, statement and result handles.
 
+mod batch;
 pub(super) mod bound_statement;
 mod feed;
 mod first_parts;

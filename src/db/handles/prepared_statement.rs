@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 
+use crate::db::handles::batch::Batch;
 use crate::db::handles::bound_statement::{self, BoundStatement};
 use crate::db::handles::rows::ResultRows;
 use crate::db::handles::session::{Mode, SharedSession};
@@ -35,7 +36,7 @@ pub(crate) struct PreparedStatement {
 
 struct Bound {
     values: Vec<Owned>,
-    batch: Vec<Vec<Owned>>,
+    batch: Batch,
     /// The BEGIN that runs first, unless a transaction is open.
     begin: Option<&'static str>,
     /// What `describe` has found last.
@@ -141,7 +142,7 @@ impl PreparedStatement {
             order: check_sequence(statement.text),
             bound: Mutex::new(Bound {
                 values: memory::collect(iter::repeat_with(|| Ok(Owned::Null)).take(count), "values")?,
-                batch: Vec::new(),
+                batch: Batch::default(),
                 begin: None,
                 columns: None,
                 has_id: false,
@@ -239,7 +240,7 @@ impl PreparedStatement {
 
     /// Discards the pending batch, and keeps the bound values.
     pub(crate) fn reset(&self) -> Result<()> {
-        self.lock()?.batch.clear();
+        self.lock()?.batch = Batch::default();
         Ok(())
     }
 
@@ -287,7 +288,7 @@ impl PreparedStatement {
         Ok(self.with(std::mem::take(&mut bound.batch), bound.begin))
     }
 
-    fn with(&self, sets: Vec<Vec<Owned>>, begin: Option<&'static str>) -> BoundStatement {
+    fn with(&self, sets: impl Into<Batch>, begin: Option<&'static str>) -> BoundStatement {
         BoundStatement::new(Arc::clone(&self.session), Arc::clone(&self.sql), sets, begin)
     }
 
@@ -296,9 +297,7 @@ impl PreparedStatement {
         let mut bound = self.lock()?;
         check_total(&bound.values, self.sql.text())?;
         let set = copies(&bound.values)?;
-        memory::reserve(&mut bound.batch, 1, "sets of values")?;
-        bound.batch.push(set);
-        Ok(())
+        bound.batch.push(set)
     }
 
     /// Runs the pending batch as one atomic write, and clears the batch. Returns the total number of changed rows.
