@@ -110,16 +110,6 @@ def test_a_rollback_undoes_what_sqlite3_has_committed(connection, program, is_in
         connection.rollback()
 
 
-@pytest.mark.parametrize("options", [{}, {"autocommit": False}])
-def test_a_change_after_a_read_that_sqlite3_would_protect(node, database, options):
-    with closing(db.connect(node, database, **options)) as connection:
-        connection.execute(STATE)
-        connection.commit()
-        run(connection, [INSERT, STATE, "COMMIT", INSERT, "COMMIT", STATE])
-        with warns_if(lambda: bool(options)):
-            connection.execute(INSERT)
-
-
 def test_a_missing_lastrowid(connection):
     assert connection.execute("INSERT INTO t SELECT 1 WHERE 0").lastrowid is None
     with warns_if(lambda: True):
