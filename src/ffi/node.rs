@@ -16,9 +16,9 @@ use crate::node::Node;
 /// too, unless the node is the only member of its cluster. To move any other node to a new address, use
 /// dqlitepy_node_change_address.
 ///
-/// Without a certificate this node serves everybody who reaches its port, as dqlitepy documents. To get the rule of dqlitepy_open,
-/// set the option `require_tls` to `auto`: the node then starts only on loopback, and serves only its own user and root. The value
-/// `maintenance` is for the program's commands (docs/operating/security.md).
+/// Without a certificate, a node on loopback serves only its own user and root, unless the option `require_tls` is `no`. Beyond
+/// loopback it serves everybody who reaches its port, as dqlitepy documents. With `auto`, the rule of dqlitepy_open, it does not
+/// start there. The value `maintenance` is for the program's commands (docs/operating/security.md).
 ///
 /// @param id the node's raft id: not 0, and the same at every start
 /// @param address NUL-terminated UTF-8 "host:port" at which other nodes and clients reach the node. With port 0 the kernel

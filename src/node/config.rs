@@ -204,8 +204,8 @@ impl Default for Options {
 /// Who may use a node that has no certificate: the setting `require_tls`. `directory::access` applies it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Access {
-    /// Everybody, because dqlitepy documents open access for the functions of its Go shim. All other interfaces replace this value
-    /// with `Rule`.
+    /// The default of the Go shim's functions: like `Rule`, but everybody beyond loopback, as dqlitepy documents, and where the
+    /// kernel cannot name users. All other interfaces replace this value with `Rule`.
     Shim,
     /// `auto`: on loopback, the node's user and root. Beyond loopback the node does not start.
     Rule,

@@ -199,17 +199,21 @@ def test_beyond_loopback_a_node_needs_a_certificate(far, way):
 
 
 @as_root
-def test_the_functions_of_the_go_shim_stay_open(host, tmp_path):
+def test_a_node_of_the_go_shim_is_private_where_it_can_be(host):
     pytest.importorskip("dqlitepy")
-    restart(host, "shim")
-    assert refusal(host.address, STRANGER) == ""
+    without_netlink = filtered("AF_INET AF_INET6 AF_UNIX")
+    restart(host, "shim", before=without_netlink)
+    host.wait_for_log("it serves now")
+    assert refusal(host.address, STRANGER) == "" and re.search("serves every user.*AF_NETLINK", host.log())
     host.stop()
     ok("recover", "--yes", host.dir)
+    assert not (host.dir / "private.key").exists()
     restart(host, "shim")
+    assert refusal(host.address) == "" and PRIVATE in refusal(host.address, STRANGER)
+    restart(host, "shim", before=["env", "DQLITEPY_REQUIRE_TLS=no"])
     assert refusal(host.address, STRANGER) == ""
-    # These starts do not open a directory that has been private.
-    restart(host, "serve")
-    restart(host, "shim")
+    # This start does not open a directory that has been private.
+    restart(host, "shim", before=without_netlink)
     assert PRIVATE in refusal(host.address, STRANGER)
 
 

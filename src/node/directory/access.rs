@@ -1,7 +1,7 @@
 //! The one rule for who may use a node without a certificate (docs/operating/security.md).
 //!
-//! Beyond loopback such a node does not start. On loopback it is *private*: it serves only its own user and root. Processes that
-//! change their user keep the key from the file `private.key`.
+//! Beyond loopback such a node does not start, unless it is one of the Go shim. On loopback it is *private*: it serves only its own
+//! user and root. Processes that change their user keep the key from the file `private.key`.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Write};
@@ -48,11 +48,20 @@ fn is_private(config: &Config) -> bool {
     }
     match config.options.access {
         Access::Waived => false,
-        Access::Rule | Access::Tls => config.is_on_loopback(),
+        Access::Shim | Access::Rule | Access::Tls => config.is_on_loopback(),
         Access::Maintenance => config.is_on_loopback() || !has_others(config),
-        // A process that uses the Go shim may take over the node of a program with `Rule`, and must keep that node private.
-        Access::Shim => config.is_on_loopback() && config.dir.join(KEY_FILE).exists(),
     }
+}
+
+/// Returns true if the node may serve everybody where it cannot recognize users. Programs of the Go shim have no setting for that.
+/// But such a process may take over the node of a program with `Rule`, and must keep that node private.
+fn may_stay_open(config: &Config) -> bool {
+    config.options.access == Access::Shim && !config.dir.join(KEY_FILE).exists()
+}
+
+/// Returns the reason and the remedies if the node cannot recognize its own user.
+fn obstacle(socket: &ListenSocket) -> Option<String> {
+    Private::new(socket, None, 0, Box::new(Vec::new)).obstacle()
 }
 
 fn has_others(config: &Config) -> bool {
@@ -70,6 +79,14 @@ pub(crate) fn for_listener(
     if !is_private(config) {
         return Ok(None);
     }
+    if may_stay_open(config)
+        && let Some(obstacle) = obstacle(socket)
+    {
+        log::warn(format_args!(
+            "the node at {address} serves every user of this host, because {obstacle}"
+        ));
+        return Ok(None);
+    }
     let key = keep_key(config, Address::parse_node(address, "address")?);
     Ok(Some(Private::new(socket, key, owner(&config.dir), members)))
 }
@@ -77,8 +94,8 @@ pub(crate) fn for_listener(
 /// Fails if the node would refuse the other members, because it cannot recognize their user. A lone node still starts, because its
 /// own process needs no socket.
 pub(crate) fn check_users_are_known(config: &Config, socket: &ListenSocket) -> Result<()> {
-    let is_needed = is_private(config) && has_others(config);
-    match is_needed.then(|| Private::new(socket, None, 0, Box::new(Vec::new)).obstacle()) {
+    let is_needed = is_private(config) && has_others(config) && !may_stay_open(config);
+    match is_needed.then(|| obstacle(socket)) {
         Some(Some(obstacle)) => Err(Error::invalid(format!(
             "the node at {} has no certificate, and would refuse the other members, because {obstacle}",
             config.address
@@ -89,7 +106,8 @@ pub(crate) fn check_users_are_known(config: &Config, socket: &ListenSocket) -> R
 
 /// Gets the key for a process that may fork before any process runs the node.
 pub(crate) fn keep_key_early(config: &Config) {
-    if is_private(config) {
+    // Only the listener can decide whether a node that may stay open gets a key.
+    if is_private(config) && !may_stay_open(config) {
         keep_key(config, config.address.clone());
     }
 }
@@ -116,7 +134,7 @@ fn owner(dir: &Path) -> u32 {
 /// Reads or creates the key, and keeps it for this process and its children. A full disk must not prevent a start, so a failure
 /// only leaves the node without a key.
 fn keep_key(config: &Config, address: Address) -> Option<Key> {
-    // A maintenance command never changes its user, and the key file would make a node of the Go shim private.
+    // A maintenance command never changes its user, and the key file would end `may_stay_open`.
     if config.options.access == Access::Maintenance {
         return None;
     }
