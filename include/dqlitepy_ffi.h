@@ -278,6 +278,8 @@ int dqlitepy_node_interrupt(dqlitepy_handle handle);
 int dqlitepy_node_set_read_mode(dqlitepy_handle handle, int mode, unsigned int max_age_ms);
 int dqlitepy_node_set_replay(dqlitepy_handle handle, uint64_t max_bytes);
 int dqlitepy_node_query_exact(dqlitepy_handle handle, const char *sql, char **json_out);
+int dqlitepy_node_query_pickle(dqlitepy_handle handle, const char *sql, char **pickle_out, uint64_t *size_out);
+int dqlitepy_session_query_pickle(dqlitepy_handle session, const char *sql, char **pickle_out, uint64_t *size_out);
 int dqlitepy_node_state(dqlitepy_handle handle, char **json_out);
 int dqlitepy_node_probe(dqlitepy_handle handle, int probe, char **leader_out);
 int dqlitepy_node_set_timeout(dqlitepy_handle handle, unsigned int msecs);

@@ -148,6 +148,8 @@ static const struct callee {
 	CALLEE(node_exec, "insoo"),
 	CALLEE(node_query, "insT"),
 	CALLEE(node_query_exact, "insT"),
+	CALLEE(node_query_pickle, "insTo"),
+	CALLEE(session_query_pickle, "iesTo"),
 	CALLEE(json_quote_integers, "iNT"),
 	CALLEE(handle_last_error, "ty"),
 	CALLEE(handle_error_code, "ky"),

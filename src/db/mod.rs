@@ -36,7 +36,7 @@ use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::log;
 use crate::metrics::Count;
-use crate::render::JsonArray;
+use crate::render::{JsonArray, Pickle};
 
 pub(crate) use crate::db::handles::bound_statement::BoundStatement;
 pub(crate) use crate::db::handles::prepared_statement::PreparedStatement;
@@ -207,24 +207,39 @@ impl Database {
         self.query_into(JsonArray::exact(), sql, deadline)
     }
 
+    /// Like `query`, with a pickle in place of JSON.
+    pub(crate) fn query_pickle(&self, sql: &str, deadline: Instant) -> Result<Vec<u8>> {
+        let mut pickle = Pickle::of_dictionaries();
+        let mut take = |rows: &mut Rows<'_>| {
+            garbled(pickle.add_part(rows)).and_then(|()| pickle.is_whole().then_some(()).ok_or_else(no_room))
+        };
+        self.fetch_only(sql, &mut take, deadline)?;
+        self.connector.metrics().add(Count::RowsRead, pickle.row_count());
+        pickle.finish().ok_or_else(|| without_rows(may_change(sql), no_room()))
+    }
+
     fn query_into(&self, mut json: JsonArray, sql: &str, deadline: Instant) -> Result<Vec<u8>> {
-        refuse_placeholders(sql)?;
-        let mut all = statements(sql);
-        if let Some(statement) = all.next() {
-            if all.next().is_some() {
-                return Err(Error::sql(
-                    SQLITE_ERROR,
-                    "a query is one statement, and this text holds more: use exec for scripts",
-                ));
-            }
-            let mut take = |rows: &mut Rows<'_>| match json.can_take(rows) {
-                true => garbled(json.part(rows)).and_then(|()| json.is_whole().then_some(()).ok_or_else(no_room)),
-                false => Err(no_room()),
-            };
-            self.fetch(&statement, &mut take, deadline)?;
-        }
+        let mut take = |rows: &mut Rows<'_>| match json.can_take(rows) {
+            true => garbled(json.part(rows)).and_then(|()| json.is_whole().then_some(()).ok_or_else(no_room)),
+            false => Err(no_room()),
+        };
+        self.fetch_only(sql, &mut take, deadline)?;
         self.connector.metrics().add(Count::RowsRead, json.row_count());
         json.finish().ok_or_else(|| without_rows(may_change(sql), no_room()))
+    }
+
+    /// Passes the rows of the only statement in `sql` to `sink`.
+    fn fetch_only(&self, sql: &str, sink: Sink<'_>, deadline: Instant) -> Result<()> {
+        refuse_placeholders(sql)?;
+        let mut all = statements(sql);
+        let Some(statement) = all.next() else { return Ok(()) };
+        if all.next().is_some() {
+            return Err(Error::sql(
+                SQLITE_ERROR,
+                "a query is one statement, and this text holds more: use exec for scripts",
+            ));
+        }
+        self.fetch(&statement, sink, deadline)
     }
 
     fn fetch(&self, statement: &Statement<'_>, sink: Sink<'_>, deadline: Instant) -> Result<()> {

@@ -16,6 +16,7 @@ mod code_names;
 mod last_errors;
 
 mod node;
+mod pickled;
 
 mod health;
 

@@ -56,7 +56,7 @@ impl JsonArray {
         }
         // Every part repeats the names, which do not change within one result.
         if self.keys.len() != rows.columns() {
-            let Some(keys) = keys(rows) else {
+            let Some(keys) = keys(rows, key) else {
                 self.out.cut();
                 return Ok(());
             };
@@ -111,7 +111,7 @@ impl JsonArray {
 
     /// Returns the JSON text, or None if memory ran out.
     pub(crate) fn finish(mut self) -> Option<Vec<u8>> {
-        match self.out.first_mut() {
+        match self.out.byte_mut(0) {
             Some(_) if self.is_exact => {}
             None if self.is_exact => self.out.put(br#"{"columns":[],"rows":["#),
             // The comma before the first row.
@@ -146,7 +146,7 @@ pub(crate) fn members<'a>(list: impl IntoIterator<Item = (u64, &'a str, u64)>) -
 ///
 /// A parser keeps one value for each name. So the last column of a name keeps it, and the earlier ones become `id:1`, `id:2` and
 /// so on, without the numbers that other columns have.
-fn keys(rows: &Rows<'_>) -> Option<Vec<Vec<u8>>> {
+pub(super) fn keys(rows: &Rows<'_>, key: fn(&[u8], &str, bool) -> Option<Vec<u8>>) -> Option<Vec<Vec<u8>>> {
     // For a few columns, comparing all pairs is cheaper than hashing.
     let is_first = |(at, name): (usize, &[u8])| rows.names().take(at).all(|earlier| earlier != name);
     if rows.columns() <= 8 && rows.names().enumerate().all(is_first) {

@@ -94,8 +94,8 @@ impl Text {
         self.cut
     }
 
-    pub(super) fn first_mut(&mut self) -> Option<&mut u8> {
-        self.bytes[..self.len].first_mut()
+    pub(super) fn byte_mut(&mut self, at: usize) -> Option<&mut u8> {
+        self.bytes[..self.len].get_mut(at)
     }
 
     pub(super) fn into_vec(mut self) -> Vec<u8> {

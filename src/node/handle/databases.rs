@@ -37,6 +37,12 @@ impl Node {
             running.database()?.query_exact(sql, deadline)
         })
     }
+
+    pub(crate) fn query_pickle(&self, sql: &str) -> Result<Vec<u8>> {
+        self.call_when_joined(&self.starts, |running, deadline| {
+            running.database()?.query_pickle(sql, deadline)
+        })
+    }
 }
 
 impl Running {

@@ -1,0 +1,108 @@
+//! Exports the queries whose result is a pickle, for the wheel's corrections of dqlitepy.
+
+use std::ffi::{c_char, c_int};
+
+use crate::db::{Next, SharedSession, may_change, without_rows};
+use crate::error::{Error, Kind, Result};
+use crate::ffi::guard::{guard_on, with};
+use crate::ffi::{alloc, args, dqlitepy_handle, object};
+use crate::node::Node;
+use crate::render::Pickle;
+
+/// Like dqlitepy_node_query, with a pickle in place of JSON. Python's `pickle.loads` makes the same list of dictionaries of it as
+/// `json.loads` makes of that JSON, in less time. The pickle has protocol 3, and calls only `str`.
+///
+/// @param handle a running node with an open database
+/// @param sql as for dqlitepy_node_query
+/// @param pickle_out receives the bytes, which the caller frees with dqlitepy_free; NULL on failure
+/// @param size_out receives their number
+/// @note Blocks as dqlitepy_node_exec.
+/// @return as dqlitepy_node_exec
+///
+/// # Safety
+/// `sql` is NULL or a NUL-terminated string, `pickle_out` and `size_out` are NULL or writable.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_node_query_pickle(
+    handle: dqlitepy_handle,
+    sql: *const c_char,
+    pickle_out: *mut *mut c_char,
+    size_out: *mut u64,
+) -> c_int {
+    // SAFETY: the caller's promise.
+    unsafe {
+        export(handle, sql, pickle_out, size_out, |sql| {
+            object::<Node>(handle)?.query_pickle(sql)
+        })
+    }
+}
+
+/// Like dqlitepy_node_query_pickle, on a session. The pickle is a pair: the list of the columns' names, and a list with a tuple
+/// for each row. Equal names stay equal.
+///
+/// @param session the session
+/// @param sql as for dqlitepy_node_query
+/// @param pickle_out receives the bytes, which the caller frees with dqlitepy_free; NULL on failure
+/// @param size_out receives their number
+/// @note Blocks as dqlitepy_session_query and dqlitepy_rows_step, until all rows have arrived.
+/// @return as those functions
+///
+/// # Safety
+/// `sql` is NULL or a NUL-terminated string, `pickle_out` and `size_out` are NULL or writable.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_session_query_pickle(
+    session: dqlitepy_handle,
+    sql: *const c_char,
+    pickle_out: *mut *mut c_char,
+    size_out: *mut u64,
+) -> c_int {
+    let query = |sql: &str| {
+        let rows = object::<SharedSession>(session)?.query(sql)?;
+        let mut pickle = rows.look(|part| Ok(Pickle::of_tuples(part.names().iter().map(|it| it.as_bytes()))))?;
+        let mut next = Next::Row;
+        while next == Next::Row && pickle.is_whole() {
+            (_, next) = rows.fetch(usize::MAX, &mut |_, column, value| pickle.add_to_tuple(column, value))?;
+        }
+        rows.close()?;
+        pickle.finish().ok_or_else(|| no_room(sql))
+    };
+    // SAFETY: the caller's promise.
+    unsafe { export(session, sql, pickle_out, size_out, query) }
+}
+
+/// # Safety
+/// As for the exported functions.
+unsafe fn export(
+    handle: dqlitepy_handle,
+    sql: *const c_char,
+    pickle_out: *mut *mut c_char,
+    size_out: *mut u64,
+    query: impl FnOnce(&str) -> Result<Vec<u8>>,
+) -> c_int {
+    // SAFETY: the caller's promise.
+    let (out, size) = unsafe {
+        (
+            args::out_text(pickle_out, "pickle_out"),
+            args::out(size_out, "size_out"),
+        )
+    };
+    guard_on(
+        handle,
+        with(out, |out| {
+            // SAFETY: the caller's promise.
+            let (size, sql) = (size?, unsafe { args::text(sql, "sql") }?);
+            let pickle = query(sql)?;
+            let length = pickle.len() as u64;
+            *out = alloc::into_block(pickle);
+            if out.is_null() {
+                return Err(no_room(sql));
+            }
+            *size = length;
+            Ok(())
+        }),
+    )
+}
+
+fn no_room(sql: &str) -> Error {
+    let error = Error::new(Kind::NoMemory, "no memory for the result; ask for fewer rows");
+    without_rows(may_change(sql), error)
+}
