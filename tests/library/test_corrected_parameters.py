@@ -40,7 +40,7 @@ PIECES = [
 NUMBERS = [0, 1, -5, 2**63 - 1, -(2**63), 0.0, -0.5, 0.1, 1e16, -2.5e-7, 1 / 3]
 Level = enum.IntEnum("Level", "LOW")
 ODD = [
-    *(True, False, b"", b"\0\xff?'", bytearray(b"a"), 2**70, float("inf"), float("nan"), "\udc80", Level.LOW),
+    *(True, False, b"", b"\0\xff?'", 2**70, float("inf"), float("nan"), "\udc80", Level.LOW),
     *(decimal.Decimal("1.10"), uuid.UUID(int=7), [1, "it's"], {"a": None}, 1j, datetime.timedelta(1), datetime.time(3, 4)),
     *(datetime.date(2024, 1, 2), datetime.datetime(2024, 1, 2, 3, 4, 5, 6, datetime.timezone.utc)),
 ]

@@ -1,6 +1,8 @@
 """The wheel's corrections of dqlitepy. test_corrected_parameters.py and test_corrected_transactions.py have the random tests."""
 
+import array
 import gc
+import io
 import os
 import sys
 import threading
@@ -109,7 +111,9 @@ def test_only_its_own_thread_joins_a_transaction_of_the_node(dbapi, node, connec
         core.execute(INSERT)
     assert stored(node) == [1, 2]
     assert elsewhere(rows, connection, "SELECT * FROM t") == []
-    elsewhere(connection.commit)
+    elsewhere(rows, connection, "PRAGMA busy_timeout = 0")
+    with pytest.raises(dbapi.OperationalError, match="cannot join"):
+        elsewhere(connection.commit)
     node.open_db("b.db")
     with pytest.raises(dbapi.ProgrammingError, match="still open"):
         rows(connection, "DELETE FROM t")
@@ -418,8 +422,13 @@ def test_a_script_may_begin_with_a_comment_and_a_pragma(node, connection):
     assert stored(node) == [1]
 
 
-def test_a_memoryview_is_a_blob(connection):
-    assert connection.cursor().execute("SELECT quote(?)", [memoryview(b"\0a")]).fetchall() == [("X'0061'",)]
+def test_a_memoryview_is_a_blob(dbapi, connection):
+    for value in (memoryview(b"\0a"), bytearray(b"\0a"), array.array("B", b"\0a")):
+        assert connection.cursor().execute("SELECT quote(?)", [value]).fetchall() == [("X'0061'",)]
+    with open(__file__) as file:
+        for value in (io.BytesIO(b"a"), iter([1]), (it for it in "a"), object(), rows, file):
+            with pytest.raises(dbapi.ProgrammingError, match="no text to store"):
+                connection.cursor().execute("INSERT INTO t VALUES (?)", [value])
 
 
 def test_the_corrections_and_the_library_select_the_same_database(node, monkeypatch):

@@ -7,13 +7,21 @@ import threading
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
+from libdqlitepy_corrections import mocks
 from libdqlitepy_corrections import node as node_corrections
 from libdqlitepy_corrections.node import NodeTransaction, Rows
+from libdqlitepy_corrections.offer import Offer
 from libdqlitepy_corrections.session import Session
 from libdqlitepy_corrections.settings import FOREIGN_KEYS, OF_CONNECTIONS, foreign_keys
 from libdqlitepy_corrections.sql import Sql, parse
+from libdqlitepy_corrections.values import storable
 
 UNDONE = "an earlier error has ended the transaction: call rollback(), and repeat it"
+_ENDS = frozenset(("COMMIT", "END", "ROLLBACK"))
+_BYPASSED = (
+    "the connection has rolled back, but what this thread has written through the Node since begin() stays stored. "
+    "Write through the connection's cursors, or use node.begin() and node.rollback()"
+)
 
 
 class Connection:
@@ -23,6 +31,10 @@ class Connection:
     _check_closed: Any
     cursor: Any
     _foreign_keys: int | None = None
+    _is_mocked = False
+    _busy_timeout: str | None = None
+    _begun_at = 0
+    """The moment at which the session has begun its transaction. It is 0 once the program has ended that."""
 
     def __init__(self, node: Any, database: str) -> None:
         self.node, self.database, self._closed = node, database, False
@@ -40,7 +52,8 @@ class Connection:
                 node.open_db(database)
         except Exception as error:
             raise self._dbapi.OperationalError(f"Failed to open database: {error}") from error
-        self._session, self._of_node = Session(node, database), NodeTransaction(node, database)
+        self._session, self._of_node = Session(node, database, self._lock), NodeTransaction(node, database)
+        self._offer = Offer(self._session)
 
     def begin(self) -> None:
         """Begins a transaction of this connection."""
@@ -50,10 +63,15 @@ class Connection:
     def commit(self) -> None:
         """Commits the transaction, if there is one. Raises OperationalError if that fails, and leaves no transaction open."""
         self._check_closed()
+        try:
+            self._wait_for_node()
+        except RuntimeError as error:
+            raise self._dbapi.OperationalError(f"Failed to commit transaction: {error}") from error
         with self._lock:
             if self._has_failed:
                 self._is_failure_known = True
                 raise self._dbapi.OperationalError(f"Failed to commit transaction: {UNDONE}")
+            self._end_offer()
             if not self._target().is_inside():
                 return
             try:
@@ -66,9 +84,9 @@ class Connection:
         """Rolls back the transaction. Raises OperationalError if none was begun, because nothing is undone then."""
         self._check_closed()
         with self._lock:
-            if not self._has_failed and not self._target().is_inside():
+            if not (self._has_failed or self._offer.is_active or self._target().is_inside()):
                 raise self._dbapi.OperationalError("Failed to rollback transaction: no transaction is active")
-            self._roll_back()
+            self._roll_back_all()
 
     def close(self) -> None:
         """Rolls back this connection's own transaction, and closes the connection."""
@@ -82,22 +100,48 @@ class Connection:
             if kind is None:
                 self.commit()
             else:
-                self._roll_back()
+                self._roll_back_all()
         finally:
             self.close()
 
     def _target(self) -> Session | NodeTransaction:
         return self._of_node if self._of_node.is_inside() and not self._session.is_inside() else self._session
 
+    def _wait_for_node(self) -> None:
+        """Call it without the lock, because the thread of node.begin() may use this connection too."""
+        # The Node's transaction may be waiting for the session's.
+        if self.node._corrections.transactions and not self._session.is_inside():
+            self._of_node.wait_for_other_thread(self._busy_timeout)
+
+    def _end_offer(self) -> None:
+        """Call it before a COMMIT. A transaction without changes needs none, and may have lost its lock."""
+        if self._offer.is_active:
+            self._offer.forget()
+            if self._session.is_inside():
+                self._roll_back()
+
+    def _check_nothing_stays(self, begun_at: int) -> None:
+        """Raises after a rollback that uncorrected dqlitepy would have extended to writes of the Node."""
+        if begun_at and self.node._corrections.has_written_since(self.database, begun_at):
+            raise self._dbapi.OperationalError(f"Failed to rollback transaction: {_BYPASSED}")
+
+    def _roll_back_all(self) -> None:
+        with self._lock:
+            begun_at = self._begun_at if self._target() is self._session else 0
+            self._roll_back()
+            self._begun_at = 0
+            self._check_nothing_stays(begun_at)
+
     def _roll_back(self) -> None:
         with self._lock:
             self._has_failed = False
+            self._offer.forget()
             target = self._target()
             try:
                 if target is self._session and self._session.has_ended():
                     self._session.close()
                 elif target.is_inside():
-                    self._run(parse("ROLLBACK"), "ROLLBACK")
+                    self._run_in_turn(parse("ROLLBACK"), "ROLLBACK")
             except Exception as error:
                 if target is self._session:
                     self._session.close()
@@ -105,7 +149,28 @@ class Connection:
 
     def _run(self, sql: Sql, text: str) -> tuple[list[str] | None, Rows, int, int]:
         """Returns the names of the columns (None if it is no query), the rows, the last rowid and the number of rows."""
+        if sql.needs_turn or "COMMIT" in sql.verbs or "END" in sql.verbs:
+            self._wait_for_node()
+        if not (sql.controls_transaction or "TO" in sql.verbs):
+            return self._run_in_turn(sql, text)
         with self._lock:
+            is_own, was_inside = self._target() is self._session, self._session.is_inside()
+            if not was_inside and sql.needs_turn:
+                self._begun_at = self.node._corrections.now()
+            begun_at = self._begun_at if is_own else 0
+            result = self._run_in_turn(sql, text)
+            if not self._session.is_inside():
+                self._begun_at = 0
+            if "ROLLBACK" in sql.verbs or "TO" in sql.verbs:
+                self._check_nothing_stays(begun_at)
+            return result
+
+    def _run_in_turn(self, sql: Sql, text: str) -> tuple[list[str] | None, Rows, int, int]:
+        with self._lock:
+            if self._offer.is_active and _ENDS.isdisjoint(sql.verbs) and self._offer.renew(sql):
+                self._offer.forget()
+                if not self._of_node.is_inside():
+                    self._begin_implicitly()
             target = self._target()
             was_inside = target.is_inside()
             names: list[str] | None = None
@@ -128,30 +193,38 @@ class Connection:
                 else:
                     rowid, count = target.exec(text)
             except BaseException:
-                should_have_ended = not {"COMMIT", "END"}.isdisjoint(sql.verbs) and was_inside == (len(sql.verbs) == 1)
-                if is_own and should_have_ended and (was_inside or target.is_inside()):
-                    # Later statements would join the open transaction, and be lost with it.
-                    with contextlib.suppress(self._dbapi.Error):
-                        self._roll_back()
-                    self._has_failed = self._is_failure_known = True
-                    self._publish_after_failure(sql)
-                    raise
-                if was_inside and not target.is_inside():
-                    self._has_failed, self._is_failure_known, self._session.has_changes = True, False, False
-                if is_own and sql.changes and len(sql.verbs) > 1 and target.is_inside():
-                    self._session.has_changes = True  # the script's earlier statements may have changed rows
-                if is_own:
-                    self._publish_after_failure(sql)
+                self._note_failure(sql, text, target, was_inside=was_inside)
                 raise
             finally:
                 if is_own and not {"PRAGMA", "CREATE", "DROP", "ATTACH", "DETACH"}.isdisjoint(sql.verbs):
                     self._session.save_settings()
             self._session.has_changes = (self._session.has_changes or sql.changes) and self._session.is_inside()
+            if self._offer.is_active and (sql.writes or not _ENDS.isdisjoint(sql.verbs)):
+                self._offer.forget()
             if self._is_failure_known or was_inside or sql.verbs[:1] == ["BEGIN"]:
                 self._has_failed = self._is_failure_known = False
             if is_own:
                 self._publish(sql)
             return names, rows, rowid, count
+
+    def _note_failure(self, sql: Sql, text: str, target: Session | NodeTransaction, *, was_inside: bool) -> None:
+        is_own = target is self._session
+        should_have_ended = not {"COMMIT", "END"}.isdisjoint(sql.verbs) and was_inside == (len(sql.verbs) == 1)
+        if is_own and should_have_ended and (was_inside or target.is_inside()):
+            # Later statements would join the open transaction, and be lost with it.
+            with contextlib.suppress(self._dbapi.Error):
+                self._roll_back()
+            self._has_failed = self._is_failure_known = True
+        elif was_inside and not target.is_inside():
+            self._has_failed, self._is_failure_known, self._session.has_changes = True, False, False
+            self._offer.forget()
+        elif is_own and sql.changes and target.is_inside():
+            if len(sql.verbs) > 1:
+                self._session.has_changes = True  # the script's earlier statements may have changed rows
+            elif self._is_implicit and not self._session.has_changes:
+                self._offer.make(text)
+        if is_own:
+            self._publish_after_failure(sql)
 
     def _prepare(self, sql: Sql, *, is_inside: bool) -> None:
         """Refuses a statement of the connection's own session that would silently differ from what the program expects."""
@@ -175,9 +248,8 @@ class Connection:
         return self._foreign_keys
 
     def _begin_implicitly(self) -> None:
-        with self._lock:
-            self.cursor().execute("BEGIN IMMEDIATE")
-            self._is_implicit, self._foreign_keys = True, None
+        self.cursor().execute("BEGIN IMMEDIATE")
+        self._is_implicit, self._foreign_keys = True, None
 
     def _publish_after_failure(self, sql: Sql) -> None:
         if foreign_keys(sql):
@@ -188,6 +260,8 @@ class Connection:
         if sql.inserts:
             self.node._corrections.note_insert(self.database, self._session)
         self._session.shared.publish(sql, OF_CONNECTIONS)
+        if sql.pragmas:
+            self._busy_timeout = dict(sql.pragmas).get("BUSY_TIMEOUT", self._busy_timeout)
         if values := foreign_keys(sql):
             # SQLite ignores foreign_keys inside an implicit transaction, so the value is published to take effect afterwards.
             self._session.shared.publish_foreign_keys(values[-1] if self._is_implicit else self._session.foreign_keys())
@@ -199,6 +273,7 @@ class Cursor:
     _dbapi: Any
     _check_closed: Any
     _bind_parameters: Any
+    _is_mocked = False
     connection: Connection
     _description: tuple[tuple[Any, ...], ...] | None
     _lastrowid: int | None
@@ -213,9 +288,8 @@ class Cursor:
             raise self._dbapi.ProgrammingError("the parameters must be a sequence, not a mapping")
         try:
             sql = parse(operation)
-            # dqlitepy still writes each literal, so that values are stored as before. A memoryview becomes bytes first, because
-            # dqlitepy would store only its address.
-            values = [bytes(value) if isinstance(value, memoryview) else value for value in parameters or ()]
+            # dqlitepy still writes each literal, so that values are stored as before.
+            values = [storable(value) for value in parameters or ()]
             text = sql.paste([self._bind_parameters("?", [value]) for value in values])
             if values and sql.pragmas:
                 sql = parse(text)  # parsed again with the literals, because the PRAGMAs' values are shared
@@ -235,7 +309,9 @@ class Cursor:
 
 def correct(dbapi: Any) -> None:
     node_corrections.correct(dbapi.Node)
+    originals = dbapi.Connection, dbapi.Cursor
     for ours in (Connection, Cursor):
         theirs = getattr(dbapi, ours.__name__)
         attributes = {"_dbapi": dbapi, "__module__": dbapi.__name__, "__doc__": theirs.__doc__}
         setattr(dbapi, ours.__name__, type(ours.__name__, (ours, theirs), attributes))
+    mocks.allow(dbapi, *originals)

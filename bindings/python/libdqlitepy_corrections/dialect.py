@@ -40,6 +40,9 @@ class Dialect:
 
     def do_commit(self, dbapi_connection: Any) -> None:
         connection = _unwrapped(dbapi_connection)
+        if connection._is_mocked:
+            return
+        connection._end_offer()
         # A transaction from node.begin() is not committed here. Only the program ends it.
         if connection._session.is_inside() or connection._has_failed:
             try:
@@ -49,12 +52,15 @@ class Dialect:
 
     def do_rollback(self, dbapi_connection: Any) -> None:
         connection = _unwrapped(dbapi_connection)
+        if connection._is_mocked:
+            return
         changed_by = vars(connection).pop("_changed_by", None)
         is_collected = changed_by and changed_by() is None  # the pool takes back a collected Connection or Session
         # These two exceptions leave a block without a failure, so nothing else tells the user.
         if is_collected or isinstance(sys.exc_info()[1], SystemExit | GeneratorExit):
             connection._session.report_changes()
         connection._has_failed = False
+        connection._offer.forget()
         if connection._session.is_inside():
             connection.rollback()
 
@@ -72,7 +78,8 @@ class Dialect:
 
     def is_disconnect(self, e: Exception, connection: Any, cursor: Any) -> bool:
         """Has the pool replace a connection that a restart of the node has made useless."""
-        return connection is not None and bool(_unwrapped(connection)._session.is_beyond_repair())
+        ours = _unwrapped(connection)
+        return ours is not None and not ours._is_mocked and bool(ours._session.is_beyond_repair())
 
     def has_table(self, connection: Any, table_name: str, schema: str | None = None, **_: Any) -> bool:
         """dqlitepy pastes the name into its SQL, here and in get_columns."""
@@ -93,6 +100,8 @@ class Dialect:
         ]
 
     def _begin(self, cursor: Any, statement: str, context: Any) -> None:
+        if cursor._is_mocked:
+            return
         connection = cursor.connection
         with contextlib.suppress(ValueError):  # the cursor reports a text that cannot be parsed
             sql = parse(statement)
@@ -100,7 +109,7 @@ class Dialect:
                 return
             if context is not None:
                 connection._changed_by = weakref.ref(context.root_connection)
-            if connection._target().is_inside() or self.detect_autocommit_setting(connection):
+            if connection._offer.is_active or connection._target().is_inside() or self.detect_autocommit_setting(connection):
                 return
             if connection._has_failed:
                 # The second half of a transaction must not begin a new one.
@@ -120,6 +129,8 @@ def _unwrapped(connection: Any) -> Any:
 
 def _watch(core: Any) -> None:
     """Makes a forgotten commit() loud, because uncorrected dqlitepy needs none. SQLAlchemy has no event for close."""
+    if _unwrapped(core.connection)._is_mocked:
+        return
     # The program may be handling an older exception, which does not explain a missing commit.
     core.close = functools.partial(_close, weakref.ref(core), sys.exc_info()[1])
 

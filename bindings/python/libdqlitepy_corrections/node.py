@@ -6,7 +6,9 @@ import atexit
 import contextlib
 import functools
 import importlib
+import itertools
 import json
+import os
 import re
 import sys
 import threading
@@ -16,20 +18,33 @@ from typing import Any
 
 from libdqlitepy_corrections.settings import OF_NODE, Settings, foreign_keys
 from libdqlitepy_corrections.sql import Sql, parse
+from libdqlitepy_corrections.turns import Begun, Turns
 
 Rows = list[tuple[Any, ...]]
 
 _SQL_ERRORS = 1000  # DQLITEPY_SQL
+_BUSY, _BUSY_SNAPSHOT = 5, 517
+_BUSY_TIMEOUT_MS = 10_000  # a session's default
+_REPLAY_LIMIT = 1 << 20  # DQLITEPY_REPLAY_LIMIT
+_CONFLICT = (
+    "The rows that this transaction has read may have changed since: roll back, and repeat it. "
+    'A transaction that begins with the statement "BEGIN IMMEDIATE" keeps other writers out'
+)
 # These patterns let most texts skip the parser. The blanks exclude line ends, because many line ends in a row would otherwise
 # take quadratic time.
 _START = r"(?:\A|[;/)\n\ufeff])[^\S\n]*"
 _MAY_MATTER = re.compile(rf"{_START}(?:BEGIN|COMMIT|END|ROLLBACK|SAVEPOINT|RELEASE|PRAGMA)\b|LAST_INSERT_ROWID", re.IGNORECASE)
 _MAY_INSERT = re.compile(rf"{_START}(?:INSERT|REPLACE)\s+(?:INTO|OR)\b", re.IGNORECASE)
 _MAY_CHANGE = re.compile(rf"{_START}(?:INSERT|REPLACE|UPDATE|DELETE)\b", re.IGNORECASE)
+_MAY_WRITE = re.compile(rf"{_START}(?:INSERT|REPLACE|UPDATE|DELETE|CREATE|DROP|ALTER|PRAGMA)\b", re.IGNORECASE)
 _NO_SQL = parse("")
 _DECLARATIONS = """
 typedef struct { int type; int64_t integer; double real; const char *data; uint64_t size; } dqlitepy_value;
 int dqlitepy_node_query_exact(dqlitepy_handle, const char *, char **);
+int dqlitepy_last_sqlite_code(void);
+int dqlitepy_node_set_replay(dqlitepy_handle, uint64_t);
+int dqlitepy_session_set_replay(dqlitepy_handle, uint64_t);
+int dqlitepy_session_offer_lock(dqlitepy_handle);
 int dqlitepy_session_open(dqlitepy_handle, const char *, dqlitepy_handle *);
 int dqlitepy_session_close(dqlitepy_handle);
 int dqlitepy_session_set_busy_timeout(dqlitepy_handle, unsigned int);
@@ -49,14 +64,17 @@ int dqlitepy_rows_close(dqlitepy_handle);
 class State:
     """What the corrections know about a Node. They keep it in its attribute `_corrections`."""
 
+    turns: Turns
+
     def __init__(self, module: Any, originals: tuple[Any, Any], busy_timeout_ms: int | None) -> None:
         self.originals = originals
         """dqlitepy's own Node.exec and Node.query."""
         self.ffi, self._module, self.busy_timeout_ms = module.ffi, module, busy_timeout_ms
         self.starts = 0
         self.database: str | None = None
-        self.transactions: dict[str | None, tuple[threading.Thread, int]] = {}
-        """For each database with a transaction of the Node: the thread that has begun it, and `starts` at that time."""
+        self.transactions: dict[str | None, Begun] = {}
+        self.replay_limit = 0 if os.environ.get("DQLITEPY_REPLAY", "").strip() else _REPLAY_LIMIT
+        """Replay lets a transaction that has read write after another session's commit. 0 leaves it to the variable."""
         self.changed: set[str | None] = set()
         """The databases in which that transaction has changes."""
         self.rolled_back: set[tuple[int, str | None]] = set()
@@ -66,6 +84,7 @@ class State:
         self.pragmas: dict[str | None, dict[str, str]] = {}
         self.settings = Settings({})
         self._inserters = threading.local()
+        self._writers, self._clock = threading.local(), itertools.count(1)
         _states.add(self)
 
     def settings_of(self, database: str | None) -> Settings:
@@ -74,6 +93,24 @@ class State:
 
     def note_insert(self, database: str | None, session: object) -> None:
         vars(self._inserters)[str(database)] = weakref.ref(session)
+
+    def now(self) -> int:
+        """Returns a number that grows with each call."""
+        return next(self._clock)
+
+    def note_write(self) -> None:
+        vars(self._writers)[str(self.database)] = self.now()
+
+    def has_written_since(self, database: str, moment: int) -> bool:
+        """Returns true if this thread has written through the Node since `now` has returned `moment`."""
+        return bool(vars(self._writers).get(database, 0) > moment)
+
+    def busy_seconds(self, database: str | None, own: str | None = None) -> float:
+        """Returns how long a write waits. `own` is the value of a connection's PRAGMA busy_timeout."""
+        pragma = (own or self.pragmas.get(database, {}).get("BUSY_TIMEOUT", "")).strip("'\"+")
+        if pragma.removeprefix("-").isdecimal():
+            return int(pragma) / 1000
+        return (_BUSY_TIMEOUT_MS if self.busy_timeout_ms is None else int(self.busy_timeout_ms)) / 1000
 
     def check_rowid(self, sql: Sql, database: str | None, session: object) -> None:
         """Raises if last_insert_rowid() would miss this thread's last INSERT, whose id uncorrected dqlitepy has returned."""
@@ -93,7 +130,17 @@ class State:
     def check(self, node: Any, code: int, function: str) -> None:
         """Raises dqlitepy's own error for a failed call of this thread."""
         if code:
-            self._module.handle_c_errors(node._lib, code, function, node_id=node.id, node_address=node.address)
+            try:
+                self._module.handle_c_errors(node._lib, code, function, node_id=node.id, node_address=node.address)
+            except Exception as error:
+                _explain_conflict(node, error)
+                raise
+
+    def locked(self, node: Any, message: str) -> Exception:
+        """Returns the error that dqlitepy raises for a locked database."""
+        errors = importlib.import_module(self._module.handle_c_errors.__module__)
+        error: Exception = errors.NodeError(_SQL_ERRORS + _BUSY, "dqlitepy_node_exec", message, node.id, node.address)
+        return error
 
 
 _states: weakref.WeakSet[State] = weakref.WeakSet()
@@ -119,12 +166,18 @@ class NodeTransaction:
 
     def is_inside(self) -> bool:
         begun = self._state.transactions.get(self._database)
-        return begun is not None and begun[0] is threading.current_thread()
+        return begun is not None and begun.thread is threading.current_thread()
+
+    def wait_for_other_thread(self, busy_timeout: str | None) -> None:
+        """Waits for the end of another thread's transaction, which the program may expect this call to join."""
+        begun = self._state.transactions.get(self._database)
+        if begun and begun.is_foreign() and not begun.ended.wait(self._state.busy_seconds(self._database, busy_timeout)):
+            raise self._state.locked(self._node, begun.refusal())
 
     def check_none_elsewhere(self) -> None:
         """Refuses a change that the program expects node.rollback() to undo."""
         for database, begun in self._state.transactions.copy().items():
-            if database != self._database and begun == (threading.current_thread(), self._state.starts):
+            if database != self._database and (begun.thread, begun.starts) == (threading.current_thread(), self._state.starts):
                 raise RuntimeError(
                     f"this thread's node.begin() is open on {database!r}: "
                     f"end it, or call node.open_db({self._database!r}) before it"
@@ -171,8 +224,11 @@ def correct(node_class: Any) -> None:
         return lambda function: setattr(node_class, original.__name__, functools.wraps(original)(function))
 
     def noting_creation(node: Any, *arguments: Any, **options: Any) -> None:
-        node._corrections = State(module, (run, query), options.get("busy_timeout_ms"))
+        state = node._corrections = State(module, (run, query), options.get("busy_timeout_ms"))
         create(node, *arguments, **options)
+        state.turns = Turns(node._lock, state.transactions)
+        if state.replay_limit:
+            state.check(node, node._lib.dqlitepy_node_set_replay(node._handle, state.replay_limit), "dqlitepy_node_create")
 
     def noting_start(node: Any) -> None:
         with node._lock:
@@ -182,6 +238,8 @@ def correct(node_class: Any) -> None:
     def noting_stop(node: Any) -> None:
         with node._lock:
             stop(node)
+            for begun in node._corrections.transactions.values():
+                begun.ended.set()
             node._corrections.report_changes()
 
     def noting_database(node: Any, db_name: str = "db.sqlite") -> None:
@@ -194,7 +252,7 @@ def correct(node_class: Any) -> None:
             open_db(node, db_name)
             state.database, state.settings = db_name, state.settings_of(db_name)
             # A restart has ended the transaction. Until this call, the library has refused the statements that belonged to it.
-            if (begun := state.transactions.get(db_name)) and begun[1] != state.starts:
+            if (begun := state.transactions.get(db_name)) and begun.starts != state.starts:
                 del state.transactions[db_name]
 
     def noting_exec(node: Any, sql: str) -> Any:
@@ -220,7 +278,25 @@ def correct(node_class: Any) -> None:
 
 
 def _follow(call: Any, node: Any, sql: str) -> Any:
-    """Runs dqlitepy's exec or query with the shared PRAGMAs, and notes what the statement has changed."""
+    """Runs dqlitepy's exec or query. A write waits while another thread has a transaction on the Node."""
+    state: State = node._corrections
+
+    def in_turn(holder: Begun | None) -> Any:
+        if holder:
+            raise state.locked(node, holder.refusal())
+        if state.database != database:
+            raise state.locked(node, f"database is locked, and the node has left {database!r} while this call has waited")
+        return _run(call, node, sql)
+
+    with node._lock:
+        database = state.database
+        if (state.turns.waiting or state.turns.holder(database)) and parse(sql.partition("\0")[0]).needs_turn:
+            return state.turns.run(database, state.busy_seconds(database), in_turn)
+        return _run(call, node, sql)
+
+
+def _run(call: Any, node: Any, sql: str) -> Any:
+    """Makes the call with the shared PRAGMAs, and notes what it has changed. The caller has the node's lock."""
     state: State = node._corrections
     run, query = state.originals
 
@@ -228,28 +304,33 @@ def _follow(call: Any, node: Any, sql: str) -> Any:
         if foreign_keys(parsed):
             state.settings.publish_foreign_keys(query(node, "PRAGMA foreign_keys")[0]["foreign_keys"])
 
-    with node._lock:
-        parsed = parse(sql.partition("\0")[0]) if _MAY_MATTER.search(sql) else _NO_SQL
-        state.check_rowid(parsed, state.database, state)
-        if parsed.controls_transaction and (failed := (threading.get_ident(), state.database)) in state.rolled_back:
-            state.rolled_back.remove(failed)
-            if parsed.verbs == ["ROLLBACK"]:
-                return (0, 0) if call is run else []
-        if state.database not in state.transactions:
-            state.settings.apply(functools.partial(run, node), state.starts, is_inside=False)
-        try:
-            result = _note_transaction_after(call, node, sql, parsed)
-        except Exception:
-            with contextlib.suppress(Exception):
-                publish_foreign_keys()  # a failed script may already have set foreign_keys
-            raise
-        if _MAY_INSERT.search(sql):
-            state.note_insert(state.database, state)
-        if state.database in state.transactions and _MAY_CHANGE.search(sql):
-            state.changed.add(state.database)
-        state.settings.publish(parsed, OF_NODE)
-        publish_foreign_keys()
-        return result
+    parsed = parse(sql.partition("\0")[0]) if _MAY_MATTER.search(sql) else _NO_SQL
+    state.check_rowid(parsed, state.database, state)
+    if parsed.controls_transaction and (failed := (threading.get_ident(), state.database)) in state.rolled_back:
+        state.rolled_back.remove(failed)
+        if parsed.verbs == ["ROLLBACK"]:
+            return (0, 0) if call is run else []
+    if state.database not in state.transactions:
+        state.settings.apply(functools.partial(run, node), state.starts, is_inside=False)
+    try:
+        result = _note_transaction_after(call, node, sql, parsed)
+    except Exception:
+        if ";" in sql and len((script := parse(sql.partition("\0")[0])).verbs) > 1 and script.writes:
+            state.note_write()
+        with contextlib.suppress(Exception):
+            publish_foreign_keys()  # a failed script may already have set foreign_keys
+        raise
+    # Only a text that may be a read is worth the parser's time.
+    is_plain_exec = call is run and "PRAGMA" not in parsed.verbs
+    if _MAY_WRITE.search(sql) and (is_plain_exec or parse(sql.partition("\0")[0]).writes):
+        state.note_write()
+    if _MAY_INSERT.search(sql):
+        state.note_insert(state.database, state)
+    if state.database in state.transactions and _MAY_CHANGE.search(sql):
+        state.changed.add(state.database)
+    state.settings.publish(parsed, OF_NODE)
+    publish_foreign_keys()
+    return result
 
 
 def _note_transaction_after(call: Any, node: Any, sql: str, parsed: Sql) -> Any:
@@ -259,6 +340,7 @@ def _note_transaction_after(call: Any, node: Any, sql: str, parsed: Sql) -> Any:
     try:
         result = call(node, sql)
     except BaseException as error:
+        _explain_conflict(node, error)
         if len(verbs) > 1 or (had_transaction and getattr(error, "code", 0) >= _SQL_ERRORS):
             _ask(node)
         # Later statements would join the open transaction, and be lost with it. A script's transaction is its own.
@@ -279,6 +361,11 @@ def _note_transaction_after(call: Any, node: Any, sql: str, parsed: Sql) -> Any:
     return result
 
 
+def _explain_conflict(node: Any, error: BaseException) -> None:
+    if getattr(error, "code", 0) == _SQL_ERRORS + _BUSY and node._lib.dqlitepy_last_sqlite_code() == _BUSY_SNAPSHOT:
+        error.args = (f"{error}. {_CONFLICT}",)
+
+
 def _try(node: Any, sql: bytes) -> int:
     null = node._corrections.ffi.NULL
     return int(node._lib.dqlitepy_node_exec(node._handle, sql, null, null))
@@ -291,10 +378,11 @@ def _without_lock(node: Any) -> Any:
 
 def _note(state: State, *, is_inside: bool) -> None:
     if is_inside:
-        state.transactions.setdefault(state.database, (threading.current_thread(), state.starts))
-    else:
-        state.transactions.pop(state.database, None)
+        state.transactions.setdefault(state.database, Begun(state.starts))
+    elif begun := state.transactions.pop(state.database, None):
         state.changed.discard(state.database)
+        begun.ended.set()
+        state.turns.wake()
 
 
 def _ask(node: Any) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import atexit
+import resource
 import weakref
 from typing import Any
 
@@ -12,18 +13,27 @@ from libdqlitepy_corrections.node import Rows, State, report_loss
 # From dqlitepy.h.
 _ROW, _DONE = 200, 201
 _INTEGER, _FLOAT, _NULL, _UNIXTIME, _ISO8601, _BOOLEAN = 1, 2, 5, 9, 10, 11
-_STATE_TEMPORARY = 2
+_STATE_TRANSACTION, _STATE_TEMPORARY, _STATE_COUNTERS = 1, 2, 4
 _FOREIGN_KEYS_FIXED = 5
 _ROWS_AT_ONCE = 64
 
-_sessions: weakref.WeakSet[Session] = weakref.WeakSet()
+# A node serves 1,000 clients, or a quarter of the process's descriptors. Idle connections may take half of that.
+_MOST_OPEN, _DESCRIPTORS_FOR_EACH = 500, 8
+
+_open: dict[int, weakref.ref[Session]] = {}
+"""The sessions that have a handle. Unlike a WeakSet, a dict can be copied while other threads change it."""
 
 
 class Session:
-    """Connects at its first statement, because a node that waits for an absent host must not block `connect`."""
+    """Connects at its first statement, because a node that waits for an absent host must not block `connect`.
 
-    def __init__(self, node: Any, database: str) -> None:
-        self._handle = 0
+    While `lock` is free, another session may close this one to save descriptors. Its next statement connects again.
+    """
+
+    def __init__(self, node: Any, database: str, lock: Any) -> None:
+        self._handle, self._lock, self._used_at = 0, lock, 0
+        self._parked: bytes | None = None
+        """The state of the handle that another session has closed."""
         self.has_changes = False
         """Whether the open transaction has run an INSERT, UPDATE or DELETE."""
         self._node, self._lib, self._database = node, node._lib, database
@@ -33,7 +43,6 @@ class Session:
         self._settings: bytes | None = b""
         """The PRAGMAs for the session that follows a restart of the node. None if that session would lack something."""
         self.shared = self._state.settings_of(database)
-        _sessions.add(self)
 
     def is_inside(self) -> bool:
         inside = self._ffi.new("int *")
@@ -62,12 +71,14 @@ class Session:
     def foreign_keys(self) -> int:
         return int(self.query("PRAGMA foreign_keys")[1][0][0])
 
+    def offer_lock(self) -> bool:
+        """Returns false if the transaction has changes, is lost, or has blocked others for too long."""
+        return bool(self._lib.dqlitepy_session_offer_lock(self._handle) == 0)
+
     def save_settings(self) -> None:
         """Saves the session's PRAGMAs. Call it after each statement that may change them: a stopped node cannot be asked."""
-        flags, saved = self._ffi.new("int *"), self._ffi.new("char **")
-        if self._handle and self._lib.dqlitepy_session_state(self._handle, flags, saved) == 0:
-            self._settings = None if flags[0] & _STATE_TEMPORARY else self._ffi.string(saved[0])
-            self._lib.dqlitepy_free(saved[0])
+        if report := self._report():
+            self._settings = None if report[0] & _STATE_TEMPORARY else report[1]
 
     def has_ended(self) -> bool:
         """Returns true if the node has stopped since the session was opened."""
@@ -81,6 +92,7 @@ class Session:
         """Rolls back. The next statement opens another session."""
         handle, self._handle, self.has_changes = self._handle, 0, False
         if handle:
+            _open.pop(id(self), None)
             self.shared = self._state.settings_of(self._database)
             self._lib.dqlitepy_session_close(handle)
 
@@ -96,22 +108,66 @@ class Session:
         finally:
             self.close()
 
+    def _report(self) -> tuple[int, bytes] | None:
+        """Returns the flags and the text of dqlitepy_session_state."""
+        flags, saved = self._ffi.new("int *"), self._ffi.new("char **")
+        if not self._handle or self._lib.dqlitepy_session_state(self._handle, flags, saved) != 0:
+            return None
+        text = self._ffi.string(saved[0])
+        self._lib.dqlitepy_free(saved[0])
+        return flags[0], text
+
+    def _park(self, unless: int) -> bool:
+        """Closes the handle if nobody uses it, and it has none of the flags `unless`."""
+        if not self._lock.acquire(blocking=False):
+            return False
+        try:
+            if not (report := self._report()) or report[0] & unless:
+                return False
+            shared = self.shared  # the saved text has the PRAGMAs that were applied
+            self.close()
+            self._parked, self._settings, self.shared = report[1], self._settings or b"", shared
+            return True
+        finally:
+            self._lock.release()
+
+    def _make_room(self) -> None:
+        """Closes the sessions of this node that have been idle for longest, if the process has many."""
+        descriptors = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+        most = min(_MOST_OPEN, descriptors // _DESCRIPTORS_FOR_EACH) if descriptors > 0 else _MOST_OPEN
+        if len(_open) < most:
+            return
+        idle = sorted((it for it in _open_sessions() if it._state is self._state), key=lambda it: it._used_at)
+        # A new handle lacks the value of changes(), so sessions that have written come last.
+        for unless in (_STATE_COUNTERS, 0):
+            for session in idle:
+                # Several go at once, so that not each new session has to search.
+                if session._park(unless | _STATE_TRANSACTION | _STATE_TEMPORARY) and len(_open) <= most * 3 // 4:
+                    return
+            if len(_open) < most:
+                return
+
     def _connected(self) -> int:
+        self._used_at = self._state.now()
         if self.has_ended() and not self.is_inside():
             self.close()
         if not self._handle:
             if self._settings is None:
                 raise RuntimeError("a restart of the node has ended this connection's temporary objects: connect again")
+            self._make_room()
             handle, self._starts = self._ffi.new("dqlitepy_handle *"), self._state.starts
             self._check(self._lib.dqlitepy_session_open(self._node._handle, self._database.encode(), handle))
-            self._handle = handle[0]
+            self._handle, _open[id(self)] = handle[0], weakref.ref(self)
             try:
                 # The other connections would take a transaction's suspended foreign keys for their shared setting.
                 self._check(self._lib.dqlitepy_session_set_foreign_keys(self._handle, _FOREIGN_KEYS_FIXED))
                 if self._state.busy_timeout_ms is not None:
                     self._check(self._lib.dqlitepy_session_set_busy_timeout(self._handle, int(self._state.busy_timeout_ms)))
-                if self._settings:
-                    self._check(self._lib.dqlitepy_session_resume(self._handle, self._settings))
+                if self._state.replay_limit:
+                    self._check(self._lib.dqlitepy_session_set_replay(self._handle, self._state.replay_limit))
+                if saved := self._settings if self._parked is None else self._parked:
+                    self._check(self._lib.dqlitepy_session_resume(self._handle, saved))
+                self._parked = None
                 if self.is_inside():  # the settings were saved during a transaction that has ended since
                     self.exec("ROLLBACK")
             except BaseException:
@@ -157,8 +213,12 @@ class Session:
         return times.of_text(text) if kind == _ISO8601 else text
 
 
+def _open_sessions() -> list[Session]:
+    return [session for reference in _open.copy().values() if (session := reference())]
+
+
 @atexit.register
 def _report_at_exit() -> None:
     """Python does not collect every object at its exit."""
-    for session in list(_sessions):
+    for session in _open_sessions():
         session.report_changes()

@@ -22,6 +22,8 @@ _INSERTS = frozenset(("INSERT", "REPLACE"))
 _CHANGES = _INSERTS | {"UPDATE", "DELETE"}
 _READS = frozenset(("SELECT", "VALUES"))
 _CONTROLS = frozenset(("BEGIN", "COMMIT", "END", "ROLLBACK", "SAVEPOINT", "RELEASE"))
+_WRITES = _CHANGES | {"CREATE", "DROP", "ALTER", "REINDEX", "ANALYZE", "VACUUM"}
+_STORED_PRAGMAS = ("USER_VERSION", "APPLICATION_ID")
 _LONGEST_CACHED = 10_000
 
 
@@ -43,6 +45,10 @@ class Sql:
         self.inserts = not _INSERTS.isdisjoint(self.verbs)
         self.pragmas = [pair for words in statements if (pair := _assignment(words))]
         """The name and the value of each PRAGMA that has one, in capitals."""
+        self.writes = not _WRITES.isdisjoint(self.verbs) or any(name in _STORED_PRAGMAS for name, _ in self.pragmas)
+        """Whether the text may change rows, the schema or the database's header."""
+        self.needs_turn = self.writes or "BEGIN" in self.verbs or "SAVEPOINT" in self.verbs
+        """Whether the text must not run inside another thread's transaction."""
         self.needs_rowid = _needs_rowid(statements)
         """Whether the text calls last_insert_rowid() before it has inserted anything."""
         self.only_reads = len(statements) == 1 and self.verbs[0] in _READS

@@ -1,0 +1,260 @@
+"""Programs that are correct with dqlitepy's own code keep their rows under the wheel's corrections, or get an error."""
+
+import ast
+import contextlib
+import os
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from unittest import mock
+
+import dqlitepy.sqlalchemy
+import pytest
+import sqlalchemy as sa
+import support
+from sqlalchemy import orm
+from support.corrections import copy_dqlitepy, corrected
+from support.paths import ROOT
+
+
+@pytest.fixture
+def dbapi():
+    return corrected().dbapi
+
+
+@pytest.fixture
+def node(address, tmp_path):
+    node = corrected().Node(address, tmp_path / "node")
+    node.start()
+    node.open_db("test.db")
+    node.exec("CREATE TABLE t (a UNIQUE)")
+    corrected().sqlalchemy.register_dqlite_node(node)
+    yield node
+    support.end(node)
+
+
+@pytest.fixture
+def connection(dbapi, node):
+    return dbapi.connect(node, "test.db")
+
+
+@pytest.fixture
+def engine(node):
+    engine = sa.create_engine("corrected:///test.db")
+    yield engine
+    engine.dispose()
+
+
+@pytest.fixture
+def other():
+    """Another thread, which lives as long as the test."""
+    with ThreadPoolExecutor(1) as pool:
+        yield pool
+
+
+def insert(value):
+    return f"INSERT INTO t VALUES ({value})"
+
+
+def stored(node):
+    return [row["a"] for row in node.query("SELECT a FROM t ORDER BY a")]
+
+
+def test_a_transaction_writes_after_another_commit_unless_its_reads_have_changed(dbapi, node, connection, other):
+    execute, writer = connection.cursor().execute, dbapi.connect(node, "test.db")
+    for number, (owner, run) in enumerate([(connection, execute), (node, node.exec)]):
+        for offset, read in [(0, "SELECT * FROM t WHERE a < 0"), (10, "SELECT count(*) FROM t")]:
+            writer.begin()
+            writer.cursor().execute(insert(number + offset))
+            owner.begin()
+            execute(read)
+            other.submit(writer.commit).result()
+            if offset:
+                with pytest.raises((dbapi.Error, corrected().NodeError), match=r"locked.*BEGIN IMMEDIATE"):
+                    run(insert(200))
+            else:
+                run(insert(100 + number))
+            owner.commit()
+    assert stored(node) == [0, 1, 10, 11, 100, 101]
+
+
+def test_a_rollback_reports_the_writes_of_the_node_that_it_leaves(dbapi, node, connection, other):
+    execute = connection.cursor().execute
+    ends = [connection.rollback, lambda: execute("ROLLBACK"), lambda: connection.__exit__(KeyError, None, None)]
+    node.exec(insert(0))
+    connection.begin()
+    node.query("SELECT '\nDELETE'")
+    node.exec("PRAGMA cache_size = 100")
+    other.submit(node.exec, insert(1)).result()
+    connection.rollback()
+    execute("SAVEPOINT s")
+    node.query(insert(2) + " RETURNING a")
+    with pytest.raises(dbapi.Error, match="stays stored"):
+        execute("ROLLBACK TO s")
+    connection.commit()
+    for number, end in enumerate(ends, 3):
+        connection.begin()
+        node.exec(insert(number))
+        execute(insert(9))
+        with pytest.raises(dbapi.Error, match="stays stored"):
+            end()
+    node.exec(insert(9))
+    assert stored(node) == [0, 1, 2, 3, 4, 5, 9]
+
+
+def test_other_threads_cannot_take_part_in_a_transaction_of_the_node(dbapi, node, connection, engine, other):
+    def on_engine():
+        with engine.begin() as core:
+            core.exec_driver_sql(insert(2))
+
+    execute = connection.cursor().execute
+    node.exec("PRAGMA busy_timeout = 5")
+    node.begin()
+    calls = [connection.begin, connection.commit, node.begin, on_engine, lambda: node.query(insert(2) + " RETURNING a")]
+    for sql in (insert(2), "CREATE TABLE u (a)", "PRAGMA user_version = 1", "SAVEPOINT s"):
+        calls += [lambda sql=sql: execute(sql), lambda sql=sql: node.exec(sql)]
+    for call in calls:
+        with pytest.raises((dbapi.Error, corrected().NodeError, sa.exc.DBAPIError), match="cannot join"):
+            other.submit(call).result()
+    execute(insert(1))
+    assert other.submit(stored, node).result() == [1]
+    other.submit(node.commit).result()
+    # Any thread may continue the transaction of one that has ended.
+    (thread := threading.Thread(target=node.begin)).start()
+    thread.join()
+    node.exec(insert(3))
+    with pytest.raises(dbapi.OperationalError, match="cannot join"):
+        connection.commit()
+    node.rollback()
+    assert stored(node) == [1]
+
+
+def test_a_waiting_write_outlasts_a_rollback_and_precedes_the_next_transaction(node, connection, other):
+    node.begin()
+    write = other.submit(node.exec, insert(1))
+    support.wait_until(lambda: write.done() or node._corrections.turns.waiting)
+    node.exec(insert(2))
+    node.rollback()
+    node.begin()
+    assert stored(node) == [1]
+    write.result()
+    write = other.submit(connection.cursor().execute, insert(3))
+    connection.cursor().execute(insert(4))
+    node.rollback()
+    write.result()
+    assert stored(node) == [1, 3]
+
+
+def test_a_session_offers_its_lock_after_a_duplicate(node, engine):
+    """It waits for the leader, but uses next to no processor time."""
+    sessions = {}
+    for name in ("writes", "has read", "commits"):
+        node.open_db(name)
+        node.exec("CREATE TABLE t (a UNIQUE); INSERT INTO t VALUES (1)")
+        sessions[name] = orm.Session(sa.create_engine(f"corrected:///{name}"))
+    for session in sessions.values():
+        with pytest.raises(sa.exc.DBAPIError, match="UNIQUE"):
+            session.execute(sa.text(insert(1)))
+    sessions["has read"].execute(sa.text("SELECT * FROM t")).all()
+    with ThreadPoolExecutor(3) as pool:
+        cursors = [corrected().dbapi.connect(node, name).cursor() for name in sessions]
+        list(pool.map(lambda cursor: cursor.execute(insert(2)), cursors))
+    sessions["writes"].execute(sa.text(insert(3)))
+    sessions["writes"].rollback()
+    with pytest.raises(sa.exc.DBAPIError, match="may be outdated"):
+        sessions["has read"].execute(sa.text(insert(3)))
+    sessions["has read"].rollback()
+    for name, session in sessions.items():
+        session.commit()
+        session.execute(sa.text(insert(4)))
+        session.commit()
+        session.close()
+        session.bind.dispose()
+        node.open_db(name)
+        assert stored(node) == [1, 2, 4]
+
+
+def test_a_transaction_continues_after_a_duplicate(node, engine):
+    node.exec(insert(1))
+    for failing, following in [(insert(1), [insert(2)]), ("INSERT OR FAIL INTO t VALUES (3), (1)", [])]:
+        with engine.begin() as core:
+            with pytest.raises(sa.exc.DBAPIError, match="UNIQUE"):
+                core.exec_driver_sql(failing)
+            for sql in ["SELECT * FROM t", *following]:
+                core.exec_driver_sql(sql)
+    assert stored(node) == [1, 2, 3]
+
+
+MANY_CONNECTIONS = """
+import resource, sys
+resource.setrlimit(resource.RLIMIT_NOFILE, (128, 128))
+import dqlitepy
+node = dqlitepy.Node(sys.argv[1], sys.argv[2])
+node.start()
+def cursor(*statements):
+    cursor = dqlitepy.dbapi.connect(node).cursor()
+    for sql in statements:
+        cursor.execute(sql)
+    return cursor
+written = cursor("CREATE TABLE t (a)", "INSERT INTO t VALUES (1), (2)")
+kept = [
+    (written, "SELECT changes()"),
+    (cursor("PRAGMA cache_size = 77"), "PRAGMA cache_size"),
+    (cursor("CREATE TEMP TABLE u AS SELECT 3"), "SELECT * FROM u"),
+    (cursor("BEGIN", "UPDATE t SET a = 4"), "SELECT max(a) FROM t"),
+]
+idle = [cursor("SELECT 1") for _ in range(70)]
+print([it.execute(sql).fetchone()[0] for it, sql in kept])
+kept[-1][0].connection.commit()
+idle = [cursor("DELETE FROM t WHERE 0") for _ in range(35)]
+print(written.execute("SELECT last_insert_rowid()").fetchone()[0])
+"""
+
+
+def test_idle_connections_need_no_descriptors(address, tmp_path):
+    copy_dqlitepy(tmp_path / "site/dqlitepy")
+    variables = {"PYTHONPATH": f"{tmp_path}/site:{os.environ['PYTHONPATH']}"}
+    code, out, err = support.run_python(MANY_CONNECTIONS, address, tmp_path / "data", variables=variables)
+    assert (code, out) == (0, "[2, 77, 3, 4]\n2\n"), err
+
+
+def test_a_mocked_node_gets_the_calls(dbapi, node, connection):
+    @contextlib.contextmanager
+    def patched():
+        with mock.patch.multiple(node, **dict.fromkeys(["exec", "query", "begin", "commit"], mock.DEFAULT)):
+            yield node
+
+    for mocking in (*map(contextlib.nullcontext, (mock.MagicMock(), mock.Mock(spec=corrected().Node))), patched()):
+        with mocking as fake:
+            fake.query.return_value, fake.exec.return_value = [{"a": 1}], (7, 1)
+            with dbapi.connect(fake, "test.db") as mocked:
+                assert isinstance(mocked, dbapi.Connection)
+                mocked.begin()
+                assert mocked.cursor().execute("SELECT a FROM t").fetchall() == [(1,)]
+                assert mocked.cursor().executemany(insert("?, ?"), [("?", "'")]).lastrowid == 7
+            fake.exec.assert_called_once_with(insert("'?', ''''"))
+            assert (fake.begin.call_count, fake.commit.call_count) == (1, 1)
+            corrected().sqlalchemy.register_dqlite_node(fake)
+            with sa.create_engine("corrected:///test.db").begin() as core:
+                core.exec_driver_sql(insert(5))
+                assert core.exec_driver_sql("SELECT a FROM t").scalar() == 1
+            fake.exec.assert_called_with(insert(5))
+    with mock.patch.object(node, "query", return_value=[{"a": 2}]):
+        assert connection.cursor().execute("SELECT a FROM t").fetchall() == [(2,)]
+    assert stored(node) == []
+
+
+@pytest.mark.parametrize("module", [dqlitepy.dbapi, dqlitepy.sqlalchemy], ids=["dbapi", "sqlalchemy"])
+def test_type_checkers_find_the_names_of_a_corrected_module(module):
+    def names(body):
+        found = {it.target.id for it in body if isinstance(it, ast.AnnAssign)}
+        for it in body:
+            if isinstance(it, ast.FunctionDef | ast.ClassDef):
+                found.add(it.name)
+            if isinstance(it, ast.ClassDef) and it.name in ("Connection", "Cursor"):
+                found |= {f"{it.name}.{name}" for name in names(it.body) if name[0] != "_" or name[1] == "_"}
+        return {name for name in found if name[0] != "_" or name[1] == "_"}
+
+    stub = ROOT / "packaging/wheel-files" / module.__name__.replace(".", "/") / "__init__.pyi"
+    declared, defined = (names(ast.parse(Path(it).read_text()).body) for it in (stub, module.__file__))
+    assert declared >= defined | set(module.__all__)
