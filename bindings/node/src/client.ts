@@ -2,7 +2,6 @@
 
 import { checkChoice, checkKeys, DatabaseError, misuse } from "./errors.js";
 import { Answer, type InArgs, type InStatement, type IntMode, Request, type ResultSet, type Row, type Value } from "./format.js";
-import { type Query, refuseBrokenKeys } from "./keys.js";
 import * as library from "./library.js";
 import { closed, type Pool } from "./pool.js";
 
@@ -46,10 +45,6 @@ function signalOf(options?: CallOptions): AbortSignal | undefined {
   return options?.signal;
 }
 
-function queryBy(send: (request: Request) => Promise<Buffer>): Query {
-  return async (sql, ...args) => new Answer(await send(new Request([{ sql, args }])), "auto").result<Value[]>("array").rows;
-}
-
 /** What a client and a transaction have in common. */
 export abstract class Executor {
   /** @internal */
@@ -84,11 +79,6 @@ class Attempt {
   isClean = false;
   #end?: Promise<void>;
   #forget?: () => void;
-  /**
-   * Whether the commit checks the foreign keys. The check reads all child tables under the write lock, and programs migrate at
-   * each start, mostly with nothing to do.
-   */
-  #needsCheck = false;
   /** The first error of a statement that was still running at the call of `commit`. */
   #unawaited?: DatabaseError;
 
@@ -105,8 +95,7 @@ class Attempt {
 
   async begin(): Promise<void> {
     const { mode, signal } = this.options;
-    // SQLite ignores a migration's own PRAGMA foreign_keys inside the transaction.
-    if (mode === "migration") this.session.switchForeignKeysOff();
+    if (mode === "migration") this.session.checkForeignKeysAtCommit();
     await this.#request(BEGINS[mode], undefined, signal);
     signal?.throwIfAborted();
     this.#forget = library.onAbort(signal, () => this.rollback());
@@ -116,7 +105,6 @@ class Attempt {
     this.#checkOpen();
     const { mode, signal } = this.options;
     const either = own && signal ? AbortSignal.any([own, signal]) : (own ?? signal);
-    if (mode === "migration" && !(how === RUN && request.beginsWithSelect())) this.#needsCheck = true;
     try {
       return await this.#request(mode === "migration" ? how : how | SHARED, request, either);
     } catch (error) {
@@ -128,20 +116,12 @@ class Attempt {
   async commit(): Promise<void> {
     this.#checkOpen();
     // Without the signal, because a cancelled COMMIT has an unknown outcome.
-    const commit = () => this.#request(library.COMMIT);
-    const committed = this.#needsCheck ? this.#checkMigration().then(commit) : commit();
+    const committed = this.#request(library.COMMIT);
     await this.#endWith(committed.catch(() => this.session.request(library.ROLLBACK)));
     await committed.catch((error) => {
       if (this.losses.has(error)) this.#refuseUnawaited();
       throw error;
     });
-  }
-
-  async #checkMigration(): Promise<void> {
-    const { signal } = this.options;
-    const inside = queryBy((request) => this.#request(RUN, request, signal));
-    await refuseBrokenKeys(inside, (read) => this.client.readBesideCalls(read, signal));
-    this.#refuseUnawaited();
   }
 
   #refuseUnawaited(): void {
@@ -329,11 +309,6 @@ export class Client extends Executor {
 
   [Symbol.asyncDispose](): Promise<void> {
     return this.close();
-  }
-
-  /** @internal Reads on an extra session for the write lock's holder, because the pool's sessions may all be waiting for it. */
-  readBesideCalls<T>(read: (query: Query) => Promise<T>, signal?: AbortSignal): Promise<T> {
-    return this.calls.withExtra((session) => read(queryBy((request) => session.request(RUN, request, signal))), signal);
   }
 
   /** @internal */

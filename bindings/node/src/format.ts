@@ -34,10 +34,6 @@ export class Request {
     for (const statement of statements) this.#entry(typeof statement === "string" ? { sql: statement } : statement);
   }
 
-  beginsWithSelect(): boolean {
-    return /^\s*select\b/i.test(this.bytes.toString("utf8", 4, 4 + this.bytes.readUInt32LE(0)));
-  }
-
   #entry(statement: Exclude<InStatement, string>): void {
     checkKeys(statement, "sql", "args", "rowMode");
     const { sql, args = [], rowMode = "object" } = statement;

@@ -10,7 +10,7 @@ import type { Request } from "./format.js";
 export const [RUN, WHOLE, BEGIN, BEGIN_DEFERRED, BEGIN_READ_ONLY, COMMIT, ROLLBACK] = [0, 1, 2, 3, 4, 5, 6];
 export const [NO_ROWS, SCRIPT, SHARED] = [16, 64, 128];
 export const [TRANSACTION_LOST, INTERRUPTED, SETTINGS_LOST] = [103, 104, 106];
-const FOREIGN_KEYS_OFF = 2;
+const FOREIGN_KEYS_AT_COMMIT_STRICT = 4;
 const QUEUE_CAPACITY = 2 ** 20;
 // The layout of dqlitepy_completion.
 const [TOKEN, CODE, SQLITE_CODE, MESSAGE, HANDLE, TAIL, COMPLETION_SIZE] = [0, 8, 12, 16, 24, 48, 56];
@@ -186,8 +186,8 @@ export class Session {
     return succeeded(done, signal).content as Buffer;
   }
 
-  switchForeignKeysOff(): void {
-    check(C.setForeignKeys(this.handle, FOREIGN_KEYS_OFF));
+  checkForeignKeysAtCommit(): void {
+    check(C.setForeignKeys(this.handle, FOREIGN_KEYS_AT_COMMIT_STRICT));
   }
 
   mayRepeat(attempts: number, elapsedMs: number): boolean {

@@ -47,17 +47,6 @@ export class Pool {
     }
   }
 
-  /** Opens a session that needs no turn, and closes it after `work`. */
-  async withExtra<T>(work: (session: Session) => Promise<T>, signal?: AbortSignal): Promise<T> {
-    if (this.#isClosed) throw closed();
-    const session = await this.#track(this.#add(signal));
-    try {
-      return await work(session);
-    } finally {
-      this.#discard(session);
-    }
-  }
-
   /** `isClean` says that the session has no transaction and no state of its last user. */
   release(session: Session, isClean: boolean): void {
     if (isClean && !session.hasLostSettings) this.#idle.push(session);

@@ -213,15 +213,18 @@ for (const [name, run] of Object.entries(MIGRATORS)) {
     await client.execute("INSERT INTO toy VALUES (1)");
   });
 
-  test(`${name} checks no foreign keys without a new migration`, async (t) => {
+  test(`${name} checks no foreign keys without a new migration`, async () => {
     const client = await fresh({ pragmas: { foreign_keys: false } });
-    await client.batch([...TABLES, "INSERT INTO toy VALUES (7)"]);
-    // The orphan makes each check ask the client for the earlier state.
-    const { mock } = t.mock.method(client as unknown as { readBesideCalls(): unknown }, "readBesideCalls");
+    await client.batch(TABLES);
     await run(client, FILL);
-    assert.equal(mock.callCount(), 1);
+    // Reading this key overflows an integer, so each check fails.
+    await client.batch([
+      "CREATE TABLE trap (a)",
+      "INSERT INTO trap VALUES (-9223372036854775807 - 1)",
+      "ALTER TABLE trap ADD b AS (abs(a)) REFERENCES owner",
+    ]);
+    await assert.rejects(client.batch(["DELETE FROM toy"], "migration"), /checking the foreign keys/);
     await run(client, FILL);
-    assert.equal(mock.callCount(), 1);
   });
 }
 
@@ -238,10 +241,10 @@ test("old orphans that a migration removes excuse no new ones", async () => {
   await client.batch([...TABLES, ...FILL, "INSERT INTO toy VALUES (7), (8)"]);
   await assert.rejects(client.batch(["DROP TABLE toy", "DELETE FROM owner"], "migration"), { ...BROKEN_KEY, message: /pet/ });
   const cat = ["DROP TABLE toy", "CREATE TABLE cat (owner REFERENCES owner)", "INSERT INTO cat VALUES (7)"];
-  await assert.rejects(client.batch(cat, "migration"), { ...BROKEN_KEY, message: /in cat / });
+  await assert.rejects(client.batch(cat, "migration"), { ...BROKEN_KEY, message: /in cat\./ });
   for (const value of [8, 9]) {
     const steps = ["DELETE FROM toy WHERE rowid = 2", `INSERT INTO toy VALUES (${value})`];
-    await assert.rejects(client.batch(steps, "migration"), { ...BROKEN_KEY, message: /in toy / });
+    await assert.rejects(client.batch(steps, "migration"), { ...BROKEN_KEY, message: /in toy\./ });
   }
   const copy = ["CREATE TABLE new (pet REAL REFERENCES PET)", "INSERT INTO new SELECT * FROM toy ORDER BY 1 DESC"];
   await client.batch([...copy, "DROP TABLE toy", "ALTER TABLE new RENAME TO toy"], "migration");

@@ -24,6 +24,8 @@ const TABLES: &str = "SELECT t.name, count(k.id), \
     count(CASE WHEN k.[table] COLLATE NOCASE NOT IN (SELECT name FROM main.sqlite_master) THEN 1 END) \
     FROM main.sqlite_master AS t LEFT JOIN pragma_foreign_key_list(t.name, 'main') AS k WHERE t.type = 'table' GROUP BY 1";
 
+const CHECKING: &str = "checking the foreign keys before the commit";
+
 /// The broken foreign keys in one state of the main database. Tables are named in small letters, because SQLite ignores their case.
 #[derive(Default)]
 struct Faults {
@@ -58,6 +60,7 @@ impl Session {
         let after = Faults::find(&mut self.leader, false, deadline).map_err(|failed| match failed {
             // A retry would be safe for the query, but the commit cannot run without its connection.
             Failed::Ended(error) if error.kind() == Kind::Retry => Failed::NotRun(error),
+            Failed::Refused(error) => Failed::Refused(error.at(CHECKING)),
             failed => failed,
         })?;
         let is_strict = check == Check::StrictMigration;
@@ -67,7 +70,7 @@ impl Session {
         }
         let before = self.committed_faults(deadline).map_err(|error| match error.kind() {
             _ if self.wake().check().is_err() => Failed::Woken { unknown: false },
-            Kind::Sql | Kind::NoMemory => Failed::Refused(error),
+            Kind::Sql | Kind::NoMemory => Failed::Refused(error.at(CHECKING)),
             _ => Failed::NotRun(error),
         })?;
         let refusal = is_strict.then(|| worse_schema(&before, &after)).flatten();
