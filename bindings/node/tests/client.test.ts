@@ -258,7 +258,7 @@ for (const ending of ["", "process.exit()"]) {
 }
 
 test("a terminated worker thread frees its lock and its queue", async () => {
-  const uri = "file:killed.db?dir=data&address=127.0.0.1:0&busy_timeout_ms=20000";
+  const uri = "file:killed.db?dir=killed&address=127.0.0.1:0&busy_timeout_ms=20000";
   const db = await open(uri);
   await db.execute("CREATE TABLE t (a)");
   for (const last of ["", `tx.execute("${ENDLESS}")`]) {
