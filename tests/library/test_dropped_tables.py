@@ -293,7 +293,7 @@ def check_older_leader(address):
         run(connection, "COMMIT; {rebuild}")
         set_mode(connection, AT_COMMIT)
         with pytest.raises(db.IntegrityError, match=r"refer to nothing \(4\)"):
-            run(connection, "BEGIN; CREATE TABLE odd(a REFERENCES c(p)); DELETE FROM p; COMMIT")
+            run(connection, "BEGIN; {off}; CREATE TABLE odd(a REFERENCES c(p)); DELETE FROM p; COMMIT")
         connection.execute("ROLLBACK")
         set_mode(connection, OFF)
         run(connection, "BEGIN; {rebuild}")

@@ -77,7 +77,8 @@ impl Connection {
     /// Fails if `statement` may start an action such as ON DELETE CASCADE.
     #[cold]
     fn refuse_actions(&mut self, statement: &Statement<'_>, deadline: Instant) -> Attempt<()> {
-        if !matches!(statement.kind, Sql::Insert | Sql::Change) {
+        // A migration has switched them off before its transaction.
+        if !matches!(statement.kind, Sql::Insert | Sql::Change) || !self.enforces_foreign_keys(deadline)? {
             return Ok(());
         }
         let [actions, detours] = self.integers(ACTIONS, deadline)?;
