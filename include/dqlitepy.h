@@ -2228,6 +2228,33 @@ int dqlitepy_session_resume(dqlitepy_handle session,
                             const char *saved);
 
 /**
+ * Returns the id of the cluster that a session has used, for dqlitepy_session_set_used_cluster. Since 0.11.0.
+ *
+ * @param session the session
+ * @param id_out receives the id, which the caller frees with dqlitepy_free. It receives NULL on failure, until the session has
+ *   reached a cluster with an id or was given one, and always if a node or a data directory names the session's cluster
+ * @note Does not block.
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_NOMEM
+ */
+int dqlitepy_session_used_cluster(dqlitepy_handle session,
+                                  char **id_out);
+
+/**
+ * Lets a session accept only the given cluster, and those that were recovered or restored from it. Since 0.11.0.
+ *
+ * A pool calls this before a session's first statement, so that no new session follows another project that has taken the
+ * addresses. A session that has used a cluster stays with that one. dqlitepy_session_open_addresses connects at once, so give it
+ * the entry "used=ID" in its list instead.
+ *
+ * @param session the session, such as one of dqlitepy_open
+ * @param id NUL-terminated, a result of dqlitepy_session_used_cluster from any process
+ * @note Does not block.
+ * @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID (also if a node or a data directory names the session's cluster)
+ */
+int dqlitepy_session_set_used_cluster(dqlitepy_handle session,
+                                      const char *id);
+
+/**
  * Provides a spare session, on which reads can run while this session is busy or inside another thread's transaction.
  *
  * The spare session gets the original's cluster, certificate, PRAGMAs, restriction, fence, timeout, replay, column descriptions and
@@ -3104,8 +3131,9 @@ int dqlitepy_node_set_network_latency_ms(dqlitepy_handle handle,
  * Creates a client for managing the cluster that the given nodes belong to. It does not connect yet.
  *
  * If the listed nodes belong to different clusters, the client uses the cluster with the most listed nodes. A tie is an error.
- * If the list has an entry "cluster_id=ID", the client accepts only nodes of the cluster with that id. These rules apply to the
- * address list of every client and session. dqlitepy_client_status and dqlitepy_node_state return a cluster's id.
+ * If the list has an entry "cluster_id=ID", the client accepts only nodes of the cluster with that id. Since 0.11.0, "used=ID"
+ * also admits a cluster that was recovered or restored from that one (see dqlitepy_session_set_used_cluster). These rules apply to
+ * the address list of every client and session. dqlitepy_client_status and dqlitepy_node_state return a cluster's id.
  *
  * @param addresses_csv NUL-terminated UTF-8 list such as "10.0.0.1:9001,10.0.0.2:9001"
  * @param handle_out receives the client, which the caller closes with dqlitepy_client_close; 0 on failure

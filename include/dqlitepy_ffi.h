@@ -212,6 +212,8 @@ int dqlitepy_session_set_lease(dqlitepy_handle session, dqlitepy_handle lease);
 int dqlitepy_session_reset(dqlitepy_handle session);
 int dqlitepy_session_state(dqlitepy_handle session, int *flags_out, char **saved_out);
 int dqlitepy_session_resume(dqlitepy_handle session, const char *saved);
+int dqlitepy_session_used_cluster(dqlitepy_handle session, char **id_out);
+int dqlitepy_session_set_used_cluster(dqlitepy_handle session, const char *id);
 int dqlitepy_session_spare(dqlitepy_handle session, dqlitepy_handle earlier, dqlitepy_handle *spare_out);
 int dqlitepy_session_offer_lock(dqlitepy_handle session);
 int dqlitepy_sql_classify(const char *sql, int64_t sql_size, char **keyword_out, int *flags_out);

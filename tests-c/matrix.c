@@ -73,6 +73,8 @@ static const struct callee {
 	CALLEE(session_reset, "ie"),
 	CALLEE(session_state, "ieoT"),
 	CALLEE(session_resume, "ieN"),
+	CALLEE(session_used_cluster, "ieT"),
+	CALLEE(session_set_used_cluster, "ieN"),
 	CALLEE(session_spare, "ieUH"),
 	CALLEE(session_offer_lock, "ie"),
 	CALLEE(sql_classify, "iszTo"),

@@ -50,6 +50,7 @@ type connector struct {
 	uri       string
 	setup     []string
 	shutdowns int
+	cluster   *usedCluster
 	queues
 }
 
@@ -84,12 +85,12 @@ func newConnector(uri string, setup []string) (*connector, error) {
 	}
 	lifetime.RLock()
 	defer lifetime.RUnlock()
-	first, err := openSession(uri)
+	first, err := openSession(uri, nil)
 	if err != nil {
 		return nil, err
 	}
 	first.close()
-	return &connector{uri, append([]string(nil), setup...), lifetime.shutdowns, newQueues()}, nil
+	return &connector{uri, append([]string(nil), setup...), lifetime.shutdowns, new(usedCluster), newQueues()}, nil
 }
 
 func (*connector) Driver() driver.Driver { return Driver{} }
@@ -122,5 +123,5 @@ func (c *connector) open() (*session, error) {
 	if c.shutdowns != lifetime.shutdowns {
 		return nil, &Error{Code: ErrShutdown, Message: "Shutdown was called after this database was opened"}
 	}
-	return openSession(c.uri)
+	return openSession(c.uri, c.cluster)
 }

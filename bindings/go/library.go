@@ -65,6 +65,16 @@ static int has_temporary_state(dqlitepy_handle session) {
 	return flags & DQLITEPY_STATE_TEMPORARY;
 }
 
+static char *used_cluster(dqlitepy_handle session) {
+	char *id = NULL;
+	dqlitepy_session_used_cluster(session, &id);
+	return id;
+}
+
+static dqlitepy_completion set_used_cluster(dqlitepy_handle session, const char *id) {
+	return ended(dqlitepy_session_set_used_cluster(session, id), 0);
+}
+
 static int is_read(_GoString_ sql) {
 	char *keyword = NULL;
 	if (dqlitepy_sql_classify(_GoStringPtr(sql), _GoStringLen(sql), &keyword, NULL) != DQLITEPY_OK) return 0;
@@ -84,6 +94,7 @@ import "C"
 import (
 	"context"
 	"strings"
+	"sync/atomic"
 	"time"
 	"unsafe"
 )
@@ -134,6 +145,9 @@ const (
 
 type rowsHandle C.dqlitepy_handle
 
+// A usedCluster has the id of the cluster that a pool's sessions have used, so that a new one follows no other project.
+type usedCluster struct{ id atomic.Value }
+
 // A session serves one goroutine at a time.
 type session struct {
 	handle C.dqlitepy_handle
@@ -145,6 +159,8 @@ type session struct {
 	hasLostSettings bool
 	// Whether the connector's setup has left such state.
 	hasTemporarySetup bool
+	// The pool's cluster. It is nil once the session stays with that cluster by itself.
+	cluster *usedCluster
 }
 
 // absolute returns a URI that keeps its meaning after os.Chdir.
@@ -163,14 +179,14 @@ func absolute(uri string) (string, error) {
 }
 
 // openSession takes a result of absolute.
-func openSession(uri string) (*session, error) {
+func openSession(uri string, cluster *usedCluster) (*session, error) {
 	text := C.CString(uri)
 	defer C.free(unsafe.Pointer(text))
 	done := C.open_session(text)
 	if done.code != C.DQLITEPY_OK {
 		return nil, failure(done)
 	}
-	return &session{handle: done.handle}, nil
+	return &session{handle: done.handle, cluster: cluster}, nil
 }
 
 func stopNodes() error {
@@ -186,9 +202,42 @@ func (s *session) send(ctx context.Context, how action, request []byte) ([]byte,
 	if len(request) > 0 {
 		start = (*C.char)(unsafe.Pointer(&request[0]))
 	}
-	return s.call(ctx, func(number C.uint64_t) C.dqlitepy_completion {
+	if err := s.takeCluster(); err != nil {
+		return nil, 0, err
+	}
+	answer, rest, err := s.call(ctx, func(number C.uint64_t) C.dqlitepy_completion {
 		return C.send_request(s.handle, number, C.int(how), start, C.uint64_t(len(request)))
 	})
+	if s.shareCluster() && err == nil {
+		s.cluster = nil
+	}
+	return answer, rest, err
+}
+
+func (s *session) takeCluster() error {
+	if s.cluster == nil || s.cluster.id.Load() == nil {
+		return nil
+	}
+	id := C.CString(s.cluster.id.Load().(string))
+	defer C.free(unsafe.Pointer(id))
+	if done := C.set_used_cluster(s.handle, id); done.code != C.DQLITEPY_OK {
+		return failure(done)
+	}
+	return nil
+}
+
+// shareCluster returns true if it has given the session's used cluster to the pool.
+func (s *session) shareCluster() bool {
+	if s.cluster == nil {
+		return false
+	}
+	id := C.used_cluster(s.handle)
+	if id == nil {
+		return false
+	}
+	defer C.dqlitepy_free(unsafe.Pointer(id))
+	s.cluster.id.Store(C.GoString(id))
+	return true
 }
 
 // nextRows returns the next answer, and whether more rows follow.

@@ -20,8 +20,9 @@ fn client<T>(handle: dqlitepy_handle, call: impl FnOnce(&Client) -> Result<T>) -
 /// Creates a client for managing the cluster that the given nodes belong to. It does not connect yet.
 ///
 /// If the listed nodes belong to different clusters, the client uses the cluster with the most listed nodes. A tie is an error.
-/// If the list has an entry "cluster_id=ID", the client accepts only nodes of the cluster with that id. These rules apply to the
-/// address list of every client and session. dqlitepy_client_status and dqlitepy_node_state return a cluster's id.
+/// If the list has an entry "cluster_id=ID", the client accepts only nodes of the cluster with that id. Since 0.11.0, "used=ID"
+/// also admits a cluster that was recovered or restored from that one (see dqlitepy_session_set_used_cluster). These rules apply to
+/// the address list of every client and session. dqlitepy_client_status and dqlitepy_node_state return a cluster's id.
 ///
 /// @param addresses_csv NUL-terminated UTF-8 list such as "10.0.0.1:9001,10.0.0.2:9001"
 /// @param handle_out receives the client, which the caller closes with dqlitepy_client_close; 0 on failure

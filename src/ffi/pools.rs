@@ -3,6 +3,7 @@
 use std::ffi::{c_char, c_int};
 use std::mem::MaybeUninit;
 
+use crate::client::ClusterId;
 use crate::db::{PreparedStatement, ResultRows, SharedSession, statements};
 use crate::ffi::guard::{check_memory, guard, guard_always_on, guard_on, with};
 use crate::ffi::{alloc, args, dqlitepy_handle, object, rows, rows_handle, statement};
@@ -110,6 +111,51 @@ pub unsafe extern "C" fn dqlitepy_session_resume(session: dqlitepy_handle, saved
         // SAFETY: the caller's promise.
         let saved = unsafe { args::text(saved, "saved") }?;
         object::<SharedSession>(session)?.resume(saved)
+    })
+}
+
+/// Returns the id of the cluster that a session has used, for dqlitepy_session_set_used_cluster. Since 0.11.0.
+///
+/// @param session the session
+/// @param id_out receives the id, which the caller frees with dqlitepy_free. It receives NULL on failure, until the session has
+///   reached a cluster with an id or was given one, and always if a node or a data directory names the session's cluster
+/// @note Does not block.
+/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_NOMEM
+///
+/// # Safety
+/// `id_out` is NULL or writable.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_session_used_cluster(session: dqlitepy_handle, id_out: *mut *mut c_char) -> c_int {
+    guard_always_on(session, || {
+        // SAFETY: the caller's promise.
+        let out = unsafe { args::out_text(id_out, "id_out") }?;
+        check_memory()?;
+        if let Some(id) = object::<SharedSession>(session)?.connector().used_cluster() {
+            *out = alloc::handed_over(id.to_string().into_bytes())?;
+        }
+        Ok(())
+    })
+}
+
+/// Lets a session accept only the given cluster, and those that were recovered or restored from it. Since 0.11.0.
+///
+/// A pool calls this before a session's first statement, so that no new session follows another project that has taken the
+/// addresses. A session that has used a cluster stays with that one. dqlitepy_session_open_addresses connects at once, so give it
+/// the entry "used=ID" in its list instead.
+///
+/// @param session the session, such as one of dqlitepy_open
+/// @param id NUL-terminated, a result of dqlitepy_session_used_cluster from any process
+/// @note Does not block.
+/// @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID (also if a node or a data directory names the session's cluster)
+///
+/// # Safety
+/// `id` is NULL or a NUL-terminated string.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_session_set_used_cluster(session: dqlitepy_handle, id: *const c_char) -> c_int {
+    guard_on(session, || {
+        // SAFETY: the caller's promise.
+        let id = ClusterId::parse(unsafe { args::text(id, "id") }?)?;
+        object::<SharedSession>(session)?.connector().set_used_cluster(id)
     })
 }
 

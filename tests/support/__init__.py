@@ -16,6 +16,7 @@
     go.py            programs that use the Go package
     nodejs.py        the npm package, installed outside the checkout
     banks.py         a bank on three host programs of any language, through lost leaders
+    projects.py      projects that take the same address one after another
     checkers.py      what must hold for the records of writers
     wire.py          a raw client of the wire protocol
     forwarder.py     a proxy before a node, for lost and late messages

@@ -11,7 +11,9 @@ from contextlib import ExitStack
 import libdqlitepy
 import pytest
 from support import ROOT, free_address, go, wait_until
+from support.ancestors import cluster_id, record_ancestor
 from support.banks import Host, run_bank
+from support.projects import project
 from support.seeds import chosen_seed
 from support.worker_reads import READS, serving_reads
 
@@ -77,6 +79,23 @@ def test_a_worker_reads_in_its_own_process(run, program, address, tmp_path):
         command = ["sh", "-c", 'ulimit -s 2048 && exec "$@" 2>&1', "sh", *program("reads"), uri, str(READS)]
         warning, total = run(*command, DQLITEPY_WEIGHT="1").splitlines()
     assert warning.startswith("libdqlitepy: warning: DQLITEPY_WEIGHT has no effect") and total == str(7 * READS)
+
+
+@pytest.mark.long
+def test_new_connections_stay_with_the_cluster(program, address, tmp_path):
+    command = [*program("unpooled"), f"file:app.db?cluster={address}"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as client:
+
+        def error_of(statement):
+            client.stdin.write(f"{statement}\n".encode())
+            return client.stdout.readline().decode().strip()
+
+        with project(tmp_path / "shop", address):
+            assert error_of("SELECT a FROM t") == "<nil>"
+        with project(tmp_path / "blog", address):
+            assert "the wrong cluster answers" in error_of("DELETE FROM t")
+            record_ancestor(address, cluster_id(tmp_path / "shop"))
+            assert error_of("SELECT a FROM t") == "<nil>"
 
 
 @pytest.mark.needs(go.SQLITE3)

@@ -30,6 +30,8 @@ const C = {
   closeNow: declare("int dqlitepy_session_close(handle session)"),
   setForeignKeys: declare("int dqlitepy_session_set_foreign_keys(handle session, int mode)"),
   mayRepeat: declare("int dqlitepy_session_may_repeat(handle, unsigned int attempts, uint64_t ms, _Out_ int *repeat)"),
+  usedCluster: declare("int dqlitepy_session_used_cluster(handle session, _Out_ void **id)"),
+  setUsedCluster: declare("int dqlitepy_session_set_used_cluster(handle session, const char *id)"),
   printWarnings: declare("int dqlitepy_print_warnings(int is_reserved)"),
   shutdown: declare("int dqlitepy_shutdown()"),
   lastError: declare("void *dqlitepy_last_error()"),
@@ -167,27 +169,45 @@ function succeeded(done: Completion, signal?: AbortSignal): Completion {
   throw failure(done.code, done.content as string, done.sqliteCode, done.tail > 0 ? done.tail - 1 : undefined);
 }
 
+/** The cluster that the sessions of one client have used. A new session accepts no other project's cluster at its addresses. */
+export type UsedCluster = { id?: string };
+
 export class Session {
   /** Whether a new leader lacks some of the session's PRAGMAs. */
   hasLostSettings = false;
 
-  private constructor(private readonly handle: bigint) {
+  #isBound = false;
+
+  private constructor(
+    private readonly handle: bigint,
+    private readonly cluster: UsedCluster,
+  ) {
     hooks?.add(koffi.node.env, hooks.closeSession, handle);
   }
 
-  static async open(uri: string, signal?: AbortSignal): Promise<Session> {
-    return new Session(succeeded(await submit((token) => C.open(queue, token, uri), signal), signal).handle);
+  static async open(uri: string, cluster: UsedCluster, signal?: AbortSignal): Promise<Session> {
+    return new Session(succeeded(await submit((token) => C.open(queue, token, uri), signal), signal).handle, cluster);
   }
 
   async request(how: number, request?: Request, signal?: AbortSignal): Promise<Buffer> {
     const send = (token: number) => C.request(queue, token, this.handle, how, request?.bytes ?? null, request?.size ?? 0);
+    if (!this.#isBound && this.cluster.id) check(C.setUsedCluster(this.handle, this.cluster.id));
     const done = await submit(send, signal);
+    if (!this.#isBound) this.#isBound = this.#shareCluster() && done.code === 0;
     this.hasLostSettings ||= done.code === SETTINGS_LOST;
     return succeeded(done, signal).content as Buffer;
   }
 
   checkForeignKeysAtCommit(): void {
     check(C.setForeignKeys(this.handle, FOREIGN_KEYS_AT_COMMIT_STRICT));
+  }
+
+  /** Returns false if the session has no used cluster, or was closed during its request. */
+  #shareCluster(): boolean {
+    const out = [null];
+    C.usedCluster(this.handle, out);
+    if (out[0]) this.cluster.id = takeText(out[0]);
+    return Boolean(out[0]);
   }
 
   mayRepeat(attempts: number, elapsedMs: number): boolean {

@@ -5,7 +5,7 @@ import { isMainThread } from "node:worker_threads";
 import { type CallOptions, Client } from "./client.js";
 import { checkChoice, checkKeys, misuse } from "./errors.js";
 import { Answer, type InStatement, type IntMode, Request } from "./format.js";
-import { absoluteUri, RUN, Session, stopNodes, stopNodesNow } from "./library.js";
+import { absoluteUri, RUN, Session, stopNodes, stopNodesNow, type UsedCluster } from "./library.js";
 import { Pool } from "./pool.js";
 
 export interface OpenOptions extends CallOptions {
@@ -34,10 +34,11 @@ export async function open(uri: string, options: OpenOptions = {}): Promise<Clie
   const [place, settings] = [absoluteUri(uri), Object.entries(pragmas).map(setting)];
   if (stopping) throw misuse("shutdown is under way");
   watchExit();
-  const connect = (signal?: AbortSignal) => openSession(place, settings, signal);
+  const cluster: UsedCluster = {};
+  const connect = (signal?: AbortSignal) => openSession(place, cluster, settings, signal);
   const [calls, transactions] = [new Pool(concurrency, connect), new Pool(concurrency, connect)];
   const client: Client = new Client(intMode, calls, transactions, () => clients.delete(client));
-  const start = Session.open(place, signal).then((session) => session.close());
+  const start = Session.open(place, cluster, signal).then((session) => session.close());
   clients.set(client, [calls, transactions]);
   starts.add(start);
   try {
@@ -68,8 +69,13 @@ function setting([name, value]: [string, unknown]): [name: string, sql: string] 
   return [name, `PRAGMA ${name} = '${String(typeof value === "boolean" ? Number(value) : value).replaceAll("'", "''")}'`];
 }
 
-async function openSession(uri: string, settings: [string, string][], signal?: AbortSignal): Promise<Session> {
-  const session = await Session.open(uri, signal);
+async function openSession(
+  uri: string,
+  cluster: UsedCluster,
+  settings: [string, string][],
+  signal?: AbortSignal,
+): Promise<Session> {
+  const session = await Session.open(uri, cluster, signal);
   const run = async (statement: InStatement) =>
     new Answer(await session.request(RUN, new Request([statement]), signal), "auto").result("array").rows;
   try {

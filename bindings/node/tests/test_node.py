@@ -13,7 +13,9 @@ from contextlib import ExitStack
 import libdqlitepy
 import pytest
 from support import ROOT, free_address, nodejs, wait_until
+from support.ancestors import cluster_id, record_ancestor
 from support.banks import run_bank
+from support.projects import project
 from support.seeds import chosen_seed
 from support.worker_reads import READS, serving_reads
 
@@ -135,6 +137,25 @@ def start_pair(stack, app, tmp_path, keys=""):
 def tell(host, code):
     host.stdin.write(f"{code}\n".encode())
     return host.stdout.readline().decode().strip()
+
+
+def test_new_sessions_stay_with_the_cluster(app, address, tmp_path):
+    def outcome(call):
+        said = tell(client, f"console.log(await {call}.then(it => it.rows[0]?.a, error => error.message))")
+        assert client.stdout.readline() == b"done\n"
+        return said
+
+    command = ["node", "--input-type=module", "-e", HOST, f"file:app.db?cluster={address}"]
+    with ExitStack() as stack:
+        with project(tmp_path / "shop", address):
+            client = stack.enter_context(subprocess.Popen(command, cwd=app, **PIPES))
+            stack.callback(client.kill)
+            assert client.stdout.readline() == b"1\n"
+        with project(tmp_path / "blog", address):
+            # Transactions have their own pool, which is still empty.
+            assert "the wrong cluster answers" in outcome("db.runTransaction(tx => tx.execute('DELETE FROM t'))")
+            record_ancestor(address, cluster_id(tmp_path / "shop"))
+            assert outcome("db.runTransaction(tx => tx.execute('SELECT a FROM t'))") == "blog"
 
 
 @pytest.mark.parametrize("ending", ENDINGS)

@@ -252,6 +252,10 @@ impl SharedSession {
         self.interrupts.load(Ordering::SeqCst)
     }
 
+    pub(crate) fn connector(&self) -> &Connector {
+        &self.connector
+    }
+
     /// Creates a client of the session's cluster, with the session's certificate.
     pub(crate) fn client(&self) -> Client {
         Client::with(self.connector.counted_apart())

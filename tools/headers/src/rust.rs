@@ -39,6 +39,9 @@ const NOT_WRAPPED: &[&str] = &[
     "dqlitepy_node_set_tls_plain",
     "DQLITEPY_TRAILING_STATIC",
     "DQLITEPY_TRAILING_DYNAMIC",
+    // For drivers that hide a pool or follow a fork. A list of addresses takes the entry `used=`.
+    "dqlitepy_session_used_cluster",
+    "dqlitepy_session_set_used_cluster",
     // For drivers that begin transactions by themselves.
     "dqlitepy_session_offer_lock",
     "dqlitepy_sql_classify",

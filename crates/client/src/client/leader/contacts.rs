@@ -67,6 +67,8 @@ pub(super) struct Contacts {
     own: Mutex<Option<Arc<Roster>>>,
     /// True if the connector has to stay with the cluster of `own`.
     pub(super) is_bound: AtomicBool,
+    /// The cluster that counts as used until this connector has used one itself.
+    pub(super) inherited: Mutex<Option<ClusterId>>,
     shared: Arc<Shared>,
 }
 
@@ -113,11 +115,12 @@ impl Contacts {
             .filter(|it| occupants.values().filter(|node| node.cluster != it.cluster).count() * 2 <= self.listed.len())
     }
 
-    /// Returns the cluster that this connector has used. Other connectors do not inherit it, so that a program can connect to a new
+    /// Returns the cluster that this connector has used. Other connectors do not share it, so that a program can connect to a new
     /// cluster at the same addresses.
     pub(super) fn used_cluster(&self) -> Option<ClusterId> {
         let cluster = self.own.lock().as_ref().map(|it| it.cluster);
-        cluster.filter(|_| self.is_bound.load(Ordering::Relaxed))
+        let own = cluster.filter(|_| self.is_bound.load(Ordering::Relaxed));
+        own.or_else(|| *self.inherited.lock())
     }
 
     pub(super) fn remember(&self, roster: Roster) {

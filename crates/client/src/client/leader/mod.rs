@@ -1,6 +1,7 @@
 //! Finds the leader of a cluster, and asks it how much of the log is committed.
 
 mod ancestry;
+mod binding;
 pub(super) mod cluster_choice;
 pub(super) mod connector;
 mod contacts;

@@ -340,7 +340,8 @@ impl<'a> Search<'a> {
         if saying(HAS_USED).is_some() && kind == Kind::Invalid {
             return Error::invalid(format!(
                 "the wrong cluster answers; tried {}. What to do: if another project has taken the port, give each its own \
-                 address. If the cluster was replaced on purpose, open a new connection",
+                 address. If the cluster was replaced on purpose, restart this process, or close all of its connections \
+                 and pools to that cluster and then open a new connection",
                 tried.join("; ")
             ));
         }
