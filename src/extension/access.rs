@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::thread;
 use std::time::Instant;
 
 use parking_lot::{Condvar, Mutex};
@@ -12,7 +13,7 @@ use crate::client::Connector;
 use crate::db::polled_interrupts::wait_in_steps;
 use crate::error::{Detail, Error, Kind, Result};
 use crate::fork::PerProcess;
-use crate::node::{Goal, Keeper, Place, holder};
+use crate::node::{Goal, Keeper, OpenRead, Place, holder};
 use crate::settings::{Cluster, Role};
 
 static ALL: PerProcess<Mutex<Vec<Arc<Access>>>> = PerProcess::new();
@@ -102,6 +103,18 @@ impl Access {
             let cause = self.keeper.get().and_then(|it| it.missing_members());
             Err(cause.into_iter().fold(starting, Error::with))
         })
+    }
+
+    /// Makes the node's process wait for a new transaction. If that process is already leaving, waits for its end.
+    pub(super) fn begin_read(&self, deadline: impl FnOnce() -> Instant) -> Result<OpenRead> {
+        let Some(reads) = self.keeper.get().map(|it| &it.reads) else {
+            return Ok(OpenRead::default());
+        };
+        let read = match reads.begin(Some(thread::current().id())) {
+            None => wait_in_steps(deadline(), |step| reads.begin_until(step))?,
+            read => read,
+        };
+        Ok(read.unwrap_or_default())
     }
 
     pub(super) fn handover(&self) -> Option<&Arc<Handover>> {

@@ -19,6 +19,7 @@ use crate::db::{PagedSession, Reads, SharedSession, Wait};
 use crate::error::{Error, Result};
 use crate::fork::PerProcess;
 use crate::limits::{self, Timeout};
+use crate::node::OpenRead;
 use crate::page_cache::Cache;
 use crate::pages::Fence;
 use crate::settings::Settings;
@@ -142,6 +143,10 @@ impl Database {
         let is_reserved = || dqlitepy_common::reserved::refusal(self.name());
         let doubt = self.settings.local_file.as_ref().or(self.settings.doubt.as_ref());
         doubt.cloned().or_else(is_reserved)
+    }
+
+    pub(super) fn begin_read(&self) -> Result<OpenRead> {
+        self.access.begin_read(|| self.deadline())
     }
 
     pub(super) fn handover(&self) -> Option<&Arc<Handover>> {

@@ -16,6 +16,7 @@ use crate::db::older_member;
 use crate::db::polled_interrupts::Polled;
 use crate::error::{Error, Kind, Result};
 use crate::limits;
+use crate::node::OpenRead;
 use crate::page_cache::State;
 use crate::pages::{self, Field, HEADER_SIZE, LARGEST_COMMIT, LOCK_PAGE, PAGE_SIZE, Page, PageSource};
 use crate::settings::Settings;
@@ -62,6 +63,8 @@ pub(crate) struct File {
     locking: Locking,
     level: Level,
     snapshot: Option<Snapshot>,
+    /// Lasts as long as the snapshot.
+    open_read: Option<OpenRead>,
     phase: Phase,
     written: PageMap,
     /// The pages of a commit that succeeded but whose response was lost. The snapshot cannot advance to that commit, because the
@@ -90,6 +93,7 @@ impl File {
             database: Database::open(settings)?,
             level: Level::None,
             snapshot: None,
+            open_read: None,
             phase: Phase::Open,
             written: PageMap::default(),
             unplaced: PageMap::default(),
@@ -164,14 +168,14 @@ impl File {
         self.is_vacuum_target
             .get_or_insert(intent == Intent::Vacuum && host.place() == Place::Attached);
         self.locking.behind.follow(&self.cookie);
-        let mut repeats = 0..limits::REPEATS;
+        let (open_read, mut repeats) = (self.database.begin_read()?, 0..limits::REPEATS);
         loop {
             let mut snapshot = self.locking.begin(&self.database, running, intent, host)?;
             if snapshot.was_requested {
                 self.locking.note_request();
             }
             let Err(error) = self.show(&mut snapshot) else {
-                self.snapshot = Some(snapshot);
+                (self.snapshot, self.open_read) = (Some(snapshot), Some(open_read));
                 return Ok(());
             };
             snapshot.release(&self.database);
@@ -259,6 +263,7 @@ impl File {
         (self.size, self.phase, self.feigns_lock) = (self.stored_size, Phase::Open, false);
         if let Some(snapshot) = self.snapshot.take_if(|_| level == Level::None) {
             snapshot.release(&self.database);
+            self.open_read = None;
             self.unplaced.clear();
         } else if let Some(snapshot) = &mut self.snapshot {
             snapshot.unlock(&self.database);

@@ -24,6 +24,7 @@ pub(crate) use directory::inspect::{Directory, Extraction, addresses, extract, i
 pub(crate) use directory::{holder, target};
 pub(crate) use handle::Node;
 pub(crate) use handle::health::Probe;
+pub(crate) use handle::keeper::open_reads::OpenRead;
 pub(crate) use handle::keeper::{Keeper, Place};
 pub(crate) use handle::metrics::{figures, metrics_of_all};
 

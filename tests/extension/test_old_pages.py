@@ -17,19 +17,12 @@ FILL = """CREATE TABLE t AS WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT 
 COUNT = "SELECT count(*) FROM t WHERE v = printf('%.1048576c', ?)"
 
 
-@pytest.mark.parametrize(
-    ("storage", "rows"),
-    [("memory", 72), ("file", 72), pytest.param("file", 340, marks=pytest.mark.long)],
-)
+@pytest.mark.parametrize(("storage", "rows"), [("memory", 72), ("file", 72), pytest.param("file", 340, marks=pytest.mark.long)])
 def test_a_read_across_a_vacuum_sees_its_own_state(tmp_path, storage, rows):
     address = support.free_address()
-    with Host(
-        marker(tmp_path / "app.db", address=address, dir="data", storage=storage)
-    ) as member:
+    with Host(marker(tmp_path / "app.db", address=address, dir="data", storage=storage)) as member:
         member.sql(FILL.format(rows=rows))
-        with closing(
-            connect(marker(tmp_path / "client.db", database="app.db", cluster=address))
-        ) as reader:
+        with closing(connect(marker(tmp_path / "client.db", database="app.db", cluster=address))) as reader:
             # With this gap, the VACUUM moves every page of the table.
             member.sql("DELETE FROM t WHERE rowid = 1")
             reader.execute("BEGIN")
@@ -42,29 +35,17 @@ def test_a_read_across_a_vacuum_sees_its_own_state(tmp_path, storage, rows):
 
 
 def resident_mib(host):
-    return (
-        int(
-            re.search(
-                r"RssAnon:\s+(\d+)",
-                Path(f"/proc/{host.process.pid}/status").read_text(),
-            )[1]
-        )
-        >> 10
-    )
+    return int(re.search(r"RssAnon:\s+(\d+)", Path(f"/proc/{host.process.pid}/status").read_text())[1]) >> 10
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("storage", ["memory", "file"])
 def test_a_report_of_a_minute_survives_a_busy_row_in_flat_memory(tmp_path, storage):
     address = support.free_address()
-    with Host(
-        marker(tmp_path / "app.db", address=address, dir="data", storage=storage)
-    ) as member:
+    with Host(marker(tmp_path / "app.db", address=address, dir="data", storage=storage)) as member:
 
         def commit(count):
-            member.send(
-                f"for _ in range({count}): db.execute('UPDATE counter SET n = n + 1')"
-            )
+            member.send(f"for _ in range({count}): db.execute('UPDATE counter SET n = n + 1')")
             member.receive()
             return resident_mib(member)
 
@@ -72,9 +53,7 @@ def test_a_report_of_a_minute_survives_a_busy_row_in_flat_memory(tmp_path, stora
         member.sql("CREATE TABLE counter AS SELECT 0 AS n")
         with closing(libdqlitepy.sqlite3.connect("app.db", cluster=address)) as reader:
             # Only the last row needs the counter's page.
-            report = reader.execute(
-                "SELECT length(v) FROM t UNION ALL SELECT n FROM counter"
-            )
+            report = reader.execute("SELECT length(v) FROM t UNION ALL SELECT n FROM counter")
             assert report.fetchone() == (1 << 20,)
             began, sizes = time.monotonic(), []
             while len(sizes) < 12 or time.monotonic() < began + 60:

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import contextlib
+import fcntl
 import json
 import os
 import re
 import select
 import signal
 import socket
+import struct
 import subprocess
 import sys
 from pathlib import Path
@@ -122,3 +124,13 @@ def runner(directory: Path) -> int | None:
     place = f"{os.major(found.st_dev):02x}:{os.minor(found.st_dev):02x}:{found.st_ino}"
     lock = re.search(rf"FLOCK +ADVISORY +WRITE (\d+) {place} ", Path("/proc/locks").read_text())
     return int(lock[1]) if lock else None
+
+
+def is_leaving(directory: Path) -> bool:
+    """Returns whether the node's process has announced its end (docs/reference/data-directory.md)."""
+    descriptor = os.open(directory, os.O_RDONLY)
+    try:
+        question = struct.pack("hhqqq", fcntl.F_WRLCK, os.SEEK_SET, 2**60 + 253 * 2**52, 2**52, 0)
+        return bool(struct.unpack("hhqqq", fcntl.fcntl(descriptor, fcntl.F_OFD_GETLK, question))[0] != fcntl.F_UNLCK)
+    finally:
+        os.close(descriptor)

@@ -1,11 +1,12 @@
 //! Answers reads from this node's replica of a database (its *local copy*) instead of sending them to the leader.
 
-use std::env;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
+use std::{env, thread};
 
 use dqlitepy_session_rules::detour::{CONNECT_TIMEOUT, Detour};
+use dqlitepy_session_rules::policy::RECONNECT_PAUSE;
 
 use super::call::Call;
 use super::connection::{Connection, Role};
@@ -183,9 +184,39 @@ pub(super) fn place_for(session: &mut Session, statement: &Statement<'_>, call: 
                 && may_use_copy(session)
                 && !leads(session)
                 && !takes_detour(session, statement, call, deadline)
+                && begin_read(session, statement)
         }
     };
+    if !is_local && statement.kind == Sql::BeginReadOnly && !call.only_compiles() {
+        begin_read_beside_leader(session, deadline);
+    }
     if is_local { Place::Copy } else { Place::Leader }
+}
+
+/// Makes the node's process wait for this read. Returns false if that process is leaving, and the leader may answer instead.
+fn begin_read(session: &mut Session, statement: &Statement<'_>) -> bool {
+    let thread = (statement.kind == Sql::BeginReadOnly).then(|| thread::current().id());
+    session.copy.connection.open_read = session.connector().begin_read(thread);
+    session.copy.connection.open_read.is_some() || session.reads.get() != (ReadMode::Linearizable, false)
+}
+
+/// The same for a transaction on a host whose node leads, which has to wait instead. The leader's own wait for open transactions
+/// must admit new ones beside slow ones, so overlapping reads could outlast it.
+fn begin_read_beside_leader(session: &mut Session, deadline: Instant) {
+    if session.in_transaction() || !session.connector().host_node_leads() {
+        return;
+    }
+    let now = Instant::now();
+    let limit = now + deadline.saturating_duration_since(now) / 2;
+    loop {
+        session.leader.open_read = session.connector().begin_read(Some(thread::current().id()));
+        if session.leader.open_read.is_some()
+            || Instant::now() >= limit
+            || session.wake().pause(RECONNECT_PAUSE).is_err()
+        {
+            return;
+        }
+    }
 }
 
 /// Returns true if the leader should answer a read, which would otherwise wait for the commits that are pending on the copy.
@@ -233,9 +264,11 @@ pub(super) fn ends_detour(session: &mut Session) -> bool {
     is_detour
 }
 
-/// Records the duration of a call that `began` then, for the choice of later detours.
+/// Records the end of a call that `began` then, and its duration for the choice of later detours.
 #[inline]
 pub(super) fn note_time(session: &mut Session, statement: &Statement<'_>, began: Instant) {
+    session.copy.connection.end_read_if_idle();
+    session.leader.end_read_if_idle();
     let Some(timed) = session.copy.timed.take() else {
         return;
     };

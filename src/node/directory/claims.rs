@@ -7,6 +7,7 @@
 use std::fs::{self, File};
 use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
+use std::time::Duration;
 
 use twox_hash::XxHash3_64;
 
@@ -25,7 +26,10 @@ const FIRST: i64 = 1 << 60;
 const SERVING: Range<i64> = FIRST..FIRST + 1;
 const HANDLES: Range<i64> = FIRST + 2..FIRST + 3;
 const EXTENSIONS: Range<i64> = FIRST + 4..FIRST + 5;
+const READS: Range<i64> = FIRST + 6..FIRST + 7;
 const WIDTH: i64 = 1 << 52;
+/// The node's process claims the start of this range plus the time at which it has begun to leave, in milliseconds since boot.
+const LEAVING: Range<i64> = FIRST + 253 * WIDTH..FIRST + 254 * WIDTH;
 /// The node's process claims the start of this range plus the number of its network namespace. Another container cannot see that
 /// process in /proc.
 const NETWORKS: Range<i64> = FIRST + 254 * WIDTH..FIRST + 255 * WIDTH;
@@ -159,6 +163,30 @@ impl Claims {
 
     pub(crate) fn sees_extension(&self) -> bool {
         sys::locked_byte(&self.0, EXTENSIONS).is_some()
+    }
+
+    /// Says that this process may be reading from the node.
+    pub(crate) fn announce_reads(&self) {
+        sys::share_bytes(&self.0, READS);
+    }
+
+    pub(crate) fn sees_reads(&self) -> bool {
+        sys::locked_byte(&self.0, READS).is_some()
+    }
+
+    pub(crate) fn announce_leaving(&self) {
+        let at = LEAVING.start + sys::since_boot().as_millis() as i64;
+        sys::share_bytes(&self.0, at..at + 1);
+    }
+
+    /// Returns true if the node's process has begun to leave within this time.
+    pub(crate) fn sees_leaving(&self, within: Duration) -> bool {
+        let (now, within) = (
+            LEAVING.start + sys::since_boot().as_millis() as i64,
+            within.as_millis() as i64,
+        );
+        // A process in another time namespace must not hold reads back for hours.
+        sys::locked_byte(&self.0, LEAVING.start.max(now - within)..now + within).is_some()
     }
 }
 

@@ -5,6 +5,7 @@
 
 mod departure;
 mod exit;
+pub(crate) mod open_reads;
 
 use std::fs::{File, TryLockError};
 use std::path::PathBuf;
@@ -14,6 +15,7 @@ use std::time::{Duration, Instant};
 use dqlitepy_common::directory;
 use parking_lot::{Condvar, Mutex};
 
+use self::open_reads::{Leaving, OpenReads};
 use crate::client::{Connector, Wake};
 use crate::engine::lock_file::LockFile;
 use crate::engine::store::StorageMode;
@@ -61,6 +63,7 @@ pub(crate) struct Keeper {
     pub(super) handle: OnceLock<Weak<Claims>>,
     /// The claim of the extension for which this keeper works. It outlasts each start of the node, unlike `claims`.
     extension: OnceLock<Claims>,
+    pub(crate) reads: Arc<OpenReads>,
     watched: Arc<File>,
     /// The lock file of the only data on which the node may start. It stays open, so that no new file gets its inode.
     pinned: OnceLock<(File, LockFile)>,
@@ -93,6 +96,7 @@ impl Keeper {
             claims: Claims(open()?),
             handle: OnceLock::new(),
             extension: OnceLock::new(),
+            reads: OpenReads::new(Claims(open()?)),
             watched: Arc::new(open()?),
             dir,
             pinned: OnceLock::new(),
@@ -310,12 +314,19 @@ impl Keeper {
 
     fn finish(&self) {
         let deadline = self.state.lock().leaves_by;
+        self.reads.end();
+        let stops_node = deadline.is_some() && self.node.instance().is_none_or(|it| it.has_one_handle());
+        let leaving = stops_node.then(|| Leaving::announce(self)).flatten();
+        if let Some((leaving, deadline)) = leaving.as_ref().zip(deadline) {
+            leaving.wait_for_reads(end_of_drain(deadline));
+        }
         let drained = deadline.map(end_of_drain);
         if let (Ok(running), Some(deadline)) = (self.node.running(), deadline) {
             running.give_lead_away(deadline);
         }
         // The node continues if a handle without a keeper uses it too.
         self.node.destroy_after(drained);
+        drop(leaving);
         self.release();
         self.change(|state| state.has_left = true);
     }
@@ -328,6 +339,7 @@ impl Keeper {
 
     fn set(&self, place: Place) {
         self.state.lock().place = place.clone();
+        self.reads.follow(&place);
         (self.on_move)(&place);
     }
 

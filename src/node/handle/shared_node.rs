@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
+use std::thread::ThreadId;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -369,6 +370,10 @@ impl Local for SharedNode {
     /// A `ReadIndex` ends with its node, and sessions outlive that.
     fn read_index(&self) -> Option<Arc<ReadIndex>> {
         None
+    }
+
+    fn begin_read(&self, thread: Option<ThreadId>) -> Option<Box<dyn Send + Sync>> {
+        Some(Box::new(self.keeper.reads.begin(thread)?))
     }
 
     fn obstacle(&self, has_answered: bool) -> Option<String> {

@@ -72,6 +72,8 @@ pub(in crate::db) struct Connection {
     pub(super) was_abandoned: bool,
     /// The value of last_insert_rowid() that came with the present statement's result.
     pub(super) reported_rowid: Option<i64>,
+    /// The result of `Connector::begin_read`, until the statement or transaction has ended.
+    pub(super) open_read: Option<Box<dyn Send + Sync>>,
 }
 
 /// What ends when the connection closes.
@@ -124,6 +126,7 @@ impl Connection {
             opened_as: None,
             was_abandoned: false,
             reported_rowid: None,
+            open_read: None,
         }
     }
 
@@ -266,6 +269,13 @@ impl Connection {
     pub(super) fn abandon(&mut self, reason: &str, cause: Cause) {
         self.close();
         self.transaction.lose(reason, cause);
+        self.open_read = None;
+    }
+
+    pub(super) fn end_read_if_idle(&mut self) {
+        if !self.is_inside() && !self.has_more_rows() {
+            self.open_read = None;
+        }
     }
 
     pub(in crate::db) fn conn(&mut self) -> Attempt<&mut Conn> {

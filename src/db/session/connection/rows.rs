@@ -190,7 +190,9 @@ impl Connection {
         }
         self.live.second_part = None;
         let is_paused = std::mem::take(&mut self.live.is_paused);
-        if !std::mem::take(&mut self.live.has_more_rows) {
+        let had_more_rows = std::mem::take(&mut self.live.has_more_rows);
+        self.end_read_if_idle();
+        if !had_more_rows {
             return Ok(());
         }
         let conn = self.conn()?;

@@ -57,6 +57,7 @@ struct Recording {
     origin: Option<Origin>,
     state: ConnectionState,
     foreign_keys: ForeignKeys,
+    began_on_copy: bool,
     has_lock: bool,
     fingerprint: Option<Fingerprint>,
 }

@@ -16,9 +16,14 @@ use crate::wire::Value;
 /// not among them, because a statement that fails while it runs has that code too, and keeps the lock.
 const BEFORE_THE_LOCK: [i32; 4] = [0, 5, 8, 23];
 
+/// Returns true inside a transaction that can be replayed. An unshared node ends a read of its copy only on purpose.
+pub(in crate::db::session) fn is_inside(session: &Session) -> bool {
+    session.is_inside() || (session.copy.connection.is_inside() && session.copy.is_hosted())
+}
+
 /// Lets a call hash the rows that it receives.
 pub(in crate::db::session) fn before(session: &mut Session, call: &mut Call<'_>) {
-    let (is_inside, open) = (session.is_inside(), &mut session.replay.open);
+    let (is_inside, open) = (is_inside(session), &mut session.replay.open);
     if !is_inside && !call.continues() {
         *open = None;
     }
@@ -40,11 +45,16 @@ pub(in crate::db::session) fn after(
     was_inside: bool,
     done: &Result<Changes>,
 ) {
-    if matches!(call, Call::Group(..) | Call::Requests(_)) || !(session.is_inside() || is_amid_read(session, statement))
+    if matches!(call, Call::Group(..) | Call::Requests(_)) || !(is_inside(session) || is_amid_read(session, statement))
     {
         return session.replay.stop_recording();
     }
-    if !was_inside && !call.continues() {
+    // `was_inside` counts only the leader's transactions, but a replay can move one from the copy to the leader.
+    let begins = match session.copy.connection.is_inside() {
+        true => statement.kind == Sql::BeginReadOnly && done.is_ok() && !call.only_compiles(),
+        false => !was_inside && !call.continues() && !session.replay.is_recording(),
+    };
+    if begins {
         begin(session);
     }
     let short_part = match call {
@@ -120,6 +130,7 @@ fn begin(session: &mut Session) {
         origin: replay.origin.map(|(origin, _)| origin),
         state: session.state.clone(),
         foreign_keys: session.settings.foreign_keys,
+        began_on_copy: session.place == Place::Copy,
         has_lock: false,
         fingerprint: None,
     }));

@@ -3,12 +3,13 @@
 //! A transaction is repeated by a second session, its *twin*, which begins with the state that the first had at BEGIN. If all
 //! results are the same, the first session takes over the twin's connection.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{iter, mem};
 
 use dqlitepy_session_rules::replay::{Digest, Obstacle, Origin, Step, check_lock, is_repeatable};
 
-use super::recording::digest;
+use super::recording::{digest, is_inside};
 use super::{Method, Recorded, Recording, survey};
 use crate::db::session::bulk::Sets;
 use crate::db::session::call::Call;
@@ -18,8 +19,8 @@ use crate::db::session::failure::{Failed, cause_of};
 use crate::db::session::lost_leaders::LostLeaders;
 use crate::db::session::part::Part;
 use crate::db::session::settings::Busy;
-use crate::db::session::transaction::{Cause, lost_error};
-use crate::db::session::{Changes, Place, Session};
+use crate::db::session::transaction::{Cause, Transaction, lost_error};
+use crate::db::session::{Changes, Place, Session, local_reads};
 use crate::db::sql::{Kind as Sql, Statement, Variant};
 use crate::error::{Error, Kind, Result};
 use crate::memory;
@@ -44,7 +45,8 @@ pub(in crate::db::session) fn replay(
     let Some(open) = session.replay.open.take() else {
         return Ok(Some(failed));
     };
-    let replayed = match session.is_inside() {
+    let replayed = match is_inside(session) {
+        true if open.began_on_copy => replay_read_only(session, &open, is_amid_rows, deadline),
         true => replay_transaction(session, &open, is_amid_rows, lost_leaders, deadline),
         false => replay_read(session, &open, lost_leaders, deadline),
     };
@@ -56,7 +58,7 @@ pub(in crate::db::session) fn replay(
             session.replay.open = Some(open);
             Ok(replayed.is_err().then_some(failed))
         }
-        Err(obstacle) if session.is_inside() => Err(give_up(session, failed, obstacle)),
+        Err(obstacle) if is_inside(session) => Err(give_up(session, failed, obstacle)),
         Err(Obstacle::Failed(error)) => Err(error),
         Err(_) => Ok(Some(failed)),
     }
@@ -78,9 +80,10 @@ fn give_up(session: &mut Session, failed: Failed, obstacle: Obstacle) -> Error {
         _ => Cause::Other,
     };
     // The leader rolls back, and the PRAGMAs of the replay end with the connection.
-    session.leader.abandon(&reason, cause);
+    session.connection().abandon(&reason, cause);
     match obstacle {
         Obstacle::Failed(error) if error.kind() == Kind::Shutdown => error,
+        _ if session.place == Place::Copy => lost_error(&reason).with(local_reads::WHY_ENDED),
         _ => lost_error(&reason),
     }
 }
@@ -92,7 +95,7 @@ fn replay_transaction(
     lost_leaders: &mut LostLeaders,
     deadline: Instant,
 ) -> Replayed {
-    let (mut twin, origin) = twin_of(session, open)?;
+    let (mut twin, origin) = (twin_of(session, open)?, open.origin.ok_or(Obstacle::UnknownOrigin)?);
     let has_lock = open.has_lock || open.record.texts().next().is_some_and(takes_lock);
     let survey = reconnect(&mut twin, lost_leaders, deadline).and_then(|()| {
         session.replay.check_premises()?;
@@ -122,6 +125,32 @@ fn replay_transaction(
     Ok(())
 }
 
+/// Repeats a transaction that has begun on the host's copy, wherever a new one would begin. It needs no survey: it writes nothing,
+/// and with equal results it might as well have begun now.
+fn replay_read_only(session: &mut Session, open: &Recording, is_amid_rows: bool, deadline: Instant) -> Replayed {
+    session.replay.check_premises()?;
+    let mut twin = twin_of(session, open)?;
+    (twin.reads, twin.given_rowid) = (Arc::clone(&session.reads), session.given_rowid);
+    twin.copy.connection.number = session.copy.connection.number;
+    let begin = Statement::of(open.record.texts().next().unwrap_or_default());
+    twin.place = local_reads::place_for(&mut twin, &begin, &Call::Exec(None), deadline);
+    let repeated = begin_again(&mut twin, open, false, deadline)
+        .map_err(Obstacle::from)
+        .and_then(|_| repeat_transaction(&mut twin, open, is_amid_rows, deadline));
+    if let Some(Cause::Leader { .. }) = twin.connection().transaction.cause_of_loss() {
+        return Err(Obstacle::LostAgain);
+    }
+    repeated?;
+    session.connection().transaction = Transaction::None;
+    if twin.place == Place::Leader {
+        (session.leader, session.state) = (twin.leader, twin.state);
+    } else {
+        session.copy.connection = twin.copy.connection;
+    }
+    session.place = twin.place;
+    Ok(())
+}
+
 /// Repeats a read up to the message at which it was lost. If those are the same, the caller has the new read's rows.
 fn replay_read(session: &mut Session, open: &Recording, lost_leaders: &mut LostLeaders, deadline: Instant) -> Replayed {
     if session.state.has_objects() {
@@ -146,7 +175,8 @@ pub(in crate::db::session) fn resolve_conflict(session: &mut Session, busy_left:
         return false;
     };
     open.record.had_conflict = true;
-    let moved = twin_of(session, &open).and_then(|(mut twin, origin)| {
+    let moved = twin_of(session, &open).and_then(|mut twin| {
+        let origin = open.origin.ok_or(Obstacle::UnknownOrigin)?;
         session.replay.check_premises()?;
         let busy = mem::replace(&mut twin.settings.busy, Busy::Limit(busy_left));
         twin.settings.defers_commands = true;
@@ -181,14 +211,14 @@ fn release_lock(twin: &mut Session, deadline: Instant) {
     }
 }
 
-/// Returns an unconnected session in the state that `session` had at BEGIN, and the database's identity at that time.
-fn twin_of(session: &Session, open: &Recording) -> Replayed<(Session, Origin)> {
-    let origin = match open.record.obstacle() {
+/// Returns an unconnected session in the state that `session` had at BEGIN.
+fn twin_of(session: &Session, open: &Recording) -> Replayed<Session> {
+    match open.record.obstacle() {
         Some(obstacle) => Err(obstacle.clone()),
         None if open.state.has_objects() => Err(Obstacle::TemporaryState),
         None if session.state.has_objects() && !session.state.may_have_dropped_all() => Err(Obstacle::TemporaryState),
         None if open.record.texts().any(reads_data_version) => Err(Obstacle::SawVersion),
-        None => open.origin.ok_or(Obstacle::UnknownOrigin),
+        None => Ok(()),
     }?;
     let mut twin = session.sibling();
     (twin.state, twin.settings.foreign_keys) = (open.state.clone(), open.foreign_keys);
@@ -196,7 +226,7 @@ fn twin_of(session: &Session, open: &Recording) -> Replayed<(Session, Origin)> {
     twin.settings.autocheckpoint = session.settings.autocheckpoint;
     twin.settings.cached_statements = session.settings.cached_statements;
     (twin.leader.number, twin.leader.opened_as) = (session.leader.number, session.leader.opened_as);
-    Ok((twin, origin))
+    Ok(twin)
 }
 
 /// Connects, and asks whether the leader has closed the last connection on purpose. In the middle of rows it cannot send the reason.
@@ -297,7 +327,7 @@ fn repeat(session: &mut Session, step: &Step<'_, Recorded>, is_amid_rows: bool, 
     (settings.foreign_keys.mode, settings.column_info) = (step.call.foreign_keys, step.call.column_info);
     let values = memory::collect(step.values.clone().map(Ok), "values")?;
     let mut statement = Statement::of(step.sql);
-    if !session.is_inside() {
+    if !is_inside(session) {
         statement.variant = Variant::OnlyRead;
     }
     let run = |session: &mut Session, mut call: Call<'_>| {
@@ -339,7 +369,7 @@ fn repeat(session: &mut Session, step: &Step<'_, Recorded>, is_amid_rows: bool, 
     };
     match done {
         // The next step must not run outside the transaction.
-        Err(error) if !is_repeatable(&error) || !session.is_inside() => Err(error),
+        Err(error) if !is_repeatable(&error) || !is_inside(session) => Err(error),
         _ => Ok(seen),
     }
 }

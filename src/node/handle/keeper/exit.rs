@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 
 use crate::fork::PerProcess;
 use crate::node::handle::keeper::Keeper;
+use crate::node::handle::keeper::open_reads::Leaving;
 use crate::node::instance::end_of_drain;
 use crate::{limits, log, sys};
 
@@ -35,11 +36,12 @@ fn stop_nodes() {
     let keepers = KEEPERS.get().lock().take().unwrap_or_default();
     let limit = Instant::now() + limits::STOP.get();
     crate::db::report_worker_reads(limit);
+    let keepers: Vec<_> = keepers.iter().filter_map(Weak::upgrade).collect();
+    wait_for_reads(&keepers, end_of_drain(limit));
     let deadline = end_of_drain(limit);
     let (stopping, stopped) = mpsc::channel::<()>();
     // The extension's transactions continue after a takeover, so a node needs a clean stop only if it has handles.
-    let (keepers, of_extension): (Vec<_>, Vec<_>) =
-        (keepers.iter().filter_map(Weak::upgrade)).partition(|it| it.claims.sees_handles());
+    let (keepers, of_extension): (Vec<_>, Vec<_>) = keepers.into_iter().partition(|it| it.claims.sees_handles());
     let partners: Vec<_> = of_extension.iter().map(|it| it.withdraw_extension()).collect();
     for (keeper, partner) in of_extension.into_iter().zip(partners) {
         if let Some(partner) = partner.filter(|_| !keeper.claims.sees_extension()) {
@@ -71,6 +73,15 @@ fn stop_nodes() {
     }
     drop(stopping);
     let _ = stopped.recv_timeout(deadline.saturating_duration_since(Instant::now()));
+}
+
+/// Waits only for other processes, because the reads of this one end with it.
+fn wait_for_reads(keepers: &[Arc<Keeper>], deadline: Instant) {
+    keepers.iter().for_each(|it| it.reads.end());
+    let leaving: Vec<_> = keepers.iter().filter_map(|it| Leaving::announce(it)).collect();
+    leaving.iter().for_each(|it| it.wait_for_reads(deadline));
+    // The extension's node answers until the process has ended.
+    std::mem::forget(leaving);
 }
 
 fn leads_others(keeper: &Keeper) -> bool {

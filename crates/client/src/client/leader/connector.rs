@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{self, Sender};
 use std::sync::{Arc, Weak};
+use std::thread::ThreadId;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -218,6 +219,11 @@ impl Connector {
 
     pub fn runs_node(&self) -> bool {
         self.dialer.local.as_ref().is_some_and(|local| local.is_in_process())
+    }
+
+    /// See `Local::begin_read`.
+    pub fn begin_read(&self, thread: Option<ThreadId>) -> Option<Box<dyn Send + Sync>> {
+        (self.dialer.local.as_ref()).map_or_else(|| Some(Box::new(()) as _), |local| local.begin_read(thread))
     }
 
     pub fn tls(&self) -> Option<&Arc<Tls>> {

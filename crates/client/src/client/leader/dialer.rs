@@ -1,6 +1,7 @@
 //! Opens connections to the local node and to other nodes.
 
 use std::sync::Arc;
+use std::thread::ThreadId;
 use std::time::Instant;
 
 use dqlitepy_core::variation::keeps;
@@ -42,6 +43,11 @@ pub trait Local: Send + Sync {
     fn cluster_id(&self) -> Option<ClusterId>;
     /// Returns the node's `ReadIndex`, which tracks the freshness of its replica, or None if the node has stopped.
     fn read_index(&self) -> Option<Arc<ReadIndex>>;
+    /// Makes the node's process wait with its exit until the result is dropped. Returns None if that process is already leaving,
+    /// unless it waits for another read of this thread.
+    fn begin_read(&self, _thread: Option<ThreadId>) -> Option<Box<dyn Send + Sync>> {
+        Some(Box::new(()))
+    }
     /// Returns a hint for the error of a search that has found no leader. `has_answered` says whether this node has answered it.
     fn obstacle(&self, _has_answered: bool) -> Option<String> {
         None
