@@ -45,7 +45,7 @@ ORDINARY = {
     "titles with commas": ("People, all\nExported,today\n\n" + PLAIN, "titles in lines 1 to 2"),
     "title above semicolons": ("People, all\n" + SEMICOLONS, "title in line 1"),
     "trailing separator": (PLAIN.replace("\n", ",\n"), "left out field 4"),
-    "trailing separator in rows": (PLAIN.replace("5\n", "5,\n").replace("6\n", "6,\n"), ""),
+    "trailing separator in rows": (PLAIN.replace("5\n", "5,\n").replace("6\n", "6,\n"), "more fields than the header"),
     "empty first column": ("".join(f",{line}\n" for line in PLAIN.splitlines()), "left out field 1"),
     "spaces": (PLAIN.replace(",", ", ").replace("New York", '"New York"'), "spaces"),
     "carriage returns": (PLAIN.replace("\n", "\r"), ""),
@@ -280,8 +280,10 @@ def test_fields_beyond_the_columns_are_left_out_with_a_note(load):
         ("id,name,sum\n1,a,10,5\n2,b,20,5\n", [2, 3], []),
         ("id,name,sum,\n1,a,10,\n3,Acme, Inc.,30\n", [3], [1]),
         ("1,a,10,x\n2,b,20,\n3,Acme, Inc.,30,x\n4,d,40,x\n", [3], [1, 2, 4]),
+        ("id,name,sum\n1,a, b,\n2,c, d,\n3,e,\n", [2, 3], [3]),
+        ("id,name,sum\n1,a, b,\n", [2], []),
     ],
-    ids=["one line", "empty last value", "decimal commas", "padded by a spreadsheet", "all lines have extras"],
+    ids=["one line", "empty last value", "decimal commas", "padded by a spreadsheet", "all lines have extras", "most", "only"],
 )
 def test_a_line_whose_values_may_be_shifted_is_refused(load, content, refused, stored):
     done, rows = load(content, before="CREATE TABLE t(id INT, name, sum)")

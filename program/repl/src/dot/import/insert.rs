@@ -86,7 +86,7 @@ impl<'a> Inserter<'a> {
                 self.refused += 1;
                 warn(&format!(
                     "{}:{}: expected {expected} columns but found {} - refused, because its values may be shifted. Put quotes \
-                     around a value that contains the separator",
+                     around a value that contains the separator, or remove the extra field",
                     self.path,
                     record.line,
                     record.fields.len()

@@ -52,6 +52,11 @@ pub(super) fn import(shell: &mut Shell, words: &[String]) -> Result<()> {
     let targets = column::describe(session, table, &layout, &survey.last_empty)?;
     let mut inserter = Inserter::new(session, path, table, &layout, targets);
     let widths = Widths::new(&survey, &layout);
+    if widths.exceeds_header {
+        warn(&format!(
+            "{path}: all rows have more fields than the header. Check that no value contains the separator without quotes"
+        ));
+    }
     let outcome =
         Records::open(&input, dialect, layout.skip).and_then(|records| inserter.run(records, &widths, input.size));
     for column in &inserter.targets {

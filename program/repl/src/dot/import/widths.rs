@@ -9,9 +9,12 @@ pub(super) struct Widths {
     columns: usize,
     /// The header has no name beyond this field.
     named: usize,
-    /// The fields of the narrowest line that fills the columns, and of most rows.
+    /// The fields of the narrowest line that fills the columns.
     least: usize,
-    usual: usize,
+    /// The fields of a row, with the empty ones at its end. A majority proves nothing, because most rows may be shifted.
+    padded: usize,
+    /// All rows have more fields than the header, and are accepted.
+    pub(super) exceeds_header: bool,
 }
 
 impl Widths {
@@ -19,15 +22,23 @@ impl Widths {
         let (columns, records) = (layout.columns.len(), &survey.sample.records);
         let header = records.iter().find(|record| record.end == layout.skip);
         let rows = records.iter().filter(|row| row.line > layout.skip && row.filled() > 0);
-        let mut widths: Vec<usize> = rows.map(|row| row.fields.len()).collect();
-        widths.sort_unstable();
-        let most_frequent = widths.chunk_by(|a, b| a == b).rev().max_by_key(|run| run.len());
-        let all = widths.iter().copied().chain(header.map(|header| header.fields.len()));
+        let widths: Vec<usize> = rows.map(|row| row.fields.len()).collect();
+        let full = widths.iter().copied().filter(|width| *width >= columns).min();
+        let of_header = header.map(|header| header.fields.len());
+        // One row cannot show that its program ends all rows with a separator, although it does not end the header so.
+        let narrowest = widths
+            .iter()
+            .copied()
+            .min()
+            .filter(|_| header.is_none() || widths.len() > 1);
+        let padded = narrowest.max(full.min(of_header)).unwrap_or(0).max(columns);
+        let all = full.into_iter().chain(of_header);
         Self {
             columns,
             named: header.map_or(usize::MAX, |header| header.filled().max(columns)),
             least: all.filter(|width| *width >= columns).min().unwrap_or(columns),
-            usual: most_frequent.map_or(columns, |run| run[0].max(columns)),
+            padded,
+            exceeds_header: of_header.is_some_and(|width| padded > width.max(columns)),
         }
     }
 
@@ -40,7 +51,7 @@ impl Widths {
             Some(self.least)
         } else {
             // An empty last value hides the shift. But many programs end each row with a separator, and a single value is in its place.
-            (filled > 1 && fields > self.usual).then_some(self.usual)
+            (filled > 1 && fields > self.padded).then_some(self.padded)
         }
     }
 }
