@@ -258,6 +258,10 @@ def test_a_store_that_has_lost_one_database_gives_no_service_without_it(node: Cl
     # Only the note of a history's end tells when it began.
     done = run(*to_time, earlier)
     assert (done.returncode, "other.db is left out" in done.stderr) == ((0, True) if evidence == "*.end" else (1, False))
+    # It does not tell whether a history of v1 came before.
+    shutil.copytree(Path(__file__).with_name("store-of-0.2") / "v1/gone.db", folder.root / "v1/gone.db")
+    assert refusal in fails(*to_time, earlier)
+    shutil.rmtree(folder.root / "v1")
     ok("restore", folder.name, "--database", "app.db", "--output", "copy.db")
     ok("delete", node.list, "other.db", "--yes")
     assert refusal in run("status", "--check", "--backup", folder.name, node.list).stderr

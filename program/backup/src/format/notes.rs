@@ -121,7 +121,7 @@ impl Notes {
         Ok(notes)
     }
 
-    /// Returns true if the notes prove that the database's first history began after `time`.
+    /// Returns true if the notes prove that the database's first history of v2 began after `time`.
     pub fn began_after(&self, time: Time) -> bool {
         self.ends.keys().any(|id| id.sequence == 1) && self.ends.keys().all(|id| id.began > time)
     }

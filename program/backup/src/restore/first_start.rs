@@ -6,10 +6,11 @@ use dqlitepy_base::failure::{Cause, Failure, Result};
 use serde_json::Value;
 
 use super::plan::Plan;
+use crate::archive::catalog::databases_in;
 use crate::archive::digest;
 use crate::archive::losses::{has_backups, lost};
 use crate::clock::Time;
-use crate::format::names::ClusterId;
+use crate::format::names::{ClusterId, Format};
 use crate::format::notes::{self, CREATED, Notes};
 use crate::format::paths::{CATALOG, is_generated};
 use crate::ownership::descent::{CHANGED, FOLDER};
@@ -88,8 +89,11 @@ pub fn require_all(store: &dyn Store, plan: &Plan) -> Result<()> {
     let mut needed = Vec::new();
     for name in lost(store, |name| !found.contains(name) && !may_be_purged(name))? {
         match plan.time.filter(|_| !has_path(&name)) {
-            // The plan would leave it out even if the store had its backups.
-            Some(time) if Notes::load(store, &name)?.began_after(time) => {
+            // The plan would leave it out even if the store had its backups. Histories of v1 leave no notes, so one of them
+            // may have preceded the first of v2.
+            Some(time)
+                if Notes::load(store, &name)?.began_after(time) && databases_in(store, "", Format::V1)?.is_empty() =>
+            {
                 log::warn!("{name} is left out, because its backups began after {time}. The store has lost them");
             }
             _ => needed.push(name),
