@@ -284,7 +284,8 @@ def test_rows_that_were_lost_with_their_parent_are_not_forgotten(node: Cluster, 
         command = ["undo", *command[1:], "--from", start, "--to", datetime.now(timezone.utc).isoformat()]
     sql(node, "ALTER TABLE mails RENAME up TO about")
     command += ["--yes", option, "orders"]
-    assert f"would stay so: items, mails, notes, parts. What to do: name each of those tables with {option}" in fails(*command)
+    advice = "name each of those tables with --table" if option == "--table" else "use `dqlitepy undo`"
+    assert f"would stay so: items, mails, notes, parts. What to do: {advice}" in fails(*command)
     command += [f"{option}={table}" for table in ("items", "parts", "notes")]
     assert "would stay so: mails." in fails(*command)
     assert sql(node, "SELECT count(*) FROM orders") == "1"

@@ -5,6 +5,7 @@
 use std::collections::{HashMap, HashSet};
 
 use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_common::sql::quoted_identifier;
 use dqlitepy_rows::schema_text::readable;
 use dqlitepy_rows::{Database, Schema, Table, TablePair, Value};
 
@@ -37,7 +38,7 @@ impl<'a> Dependents<'a> {
         })
     }
 
-    /// Notes that a row returns to `table`. `key_of` gives its values in some columns, if they are new there.
+    /// Notes that a row returns to `table`. `key_of` gives its values in some columns.
     pub(crate) fn note(&mut self, table: &str, key_of: impl Fn(&Columns) -> Option<Key>) {
         for (Reference { parent, .. }, keys) in self.references.iter().zip(&mut self.returning) {
             if parent.table.eq_ignore_ascii_case(table) {
@@ -46,7 +47,7 @@ impl<'a> Dependents<'a> {
         }
     }
 
-    /// Returns the tables in which more rows referred to a returning parent in `past` than now, and so on for their children.
+    /// Returns the tables that no longer have a row as it referred to a returning parent in `past`, and so on for their children.
     pub(crate) fn find(mut self, past: &Database<'_>) -> Result<Vec<String>> {
         let (pairs, mut found) = (TablePair::all(&past.schema, self.schema), Vec::new());
         // Each round uses up the keys of one reference, and a table adds keys only when it is found.
@@ -64,47 +65,50 @@ impl<'a> Dependents<'a> {
                 }
                 continue;
             }
-            let lost = self.keys_with_lost_children(reference, &keys, past, &child)?;
+            let lost = self.lost_children(reference, &keys, past, &child)?;
             if lost.is_empty() {
                 continue;
             }
-            for row in past.rows(child.table) {
-                let row = row?.values;
-                let key = self.parent_key(&self.references[number], &child, &row);
-                if key.is_some_and(|key| lost.contains(&key)) {
-                    self.note(&name, |columns| child.values(columns, &row));
-                }
+            for row in lost {
+                self.note(&name, |columns| child.values(columns, &row));
             }
             found.push(name);
         }
         Ok(found)
     }
 
-    fn keys_with_lost_children(
+    /// Returns the past rows that referred to these keys, and are gone or different now. It compares whole rows, because a new
+    /// child of a replaced parent can get the primary key of a lost one.
+    fn lost_children(
         &self,
         reference: &Reference,
         keys: &HashSet<Key>,
         past: &Database<'_>,
         child: &Past<'_>,
-    ) -> Result<HashSet<Key>> {
-        let mut counts = HashMap::<Key, u64>::new();
+    ) -> Result<Vec<Vec<Value>>> {
+        let table = &reference.child.table;
+        let present = self.schema.table(table).into_iter().flat_map(|it| &it.columns);
+        let shared = present.filter_map(|it| Some((quoted_identifier(&it.name), child.column(&it.name)?)));
+        let (terms, origins): (Vec<String>, Vec<usize>) = shared.unzip();
+        let mut lost = HashMap::<Vec<Value>, Vec<Vec<Value>>>::new();
         for row in past.rows(child.table) {
-            let key = self.parent_key(reference, child, &row?.values);
-            if let Some(key) = key.filter(|key| keys.contains(key)) {
-                *counts.entry(key).or_default() += 1;
+            let row = row?.values;
+            if self
+                .parent_key(reference, child, &row)
+                .is_some_and(|key| keys.contains(&key))
+            {
+                let values = origins.iter().map(|at| row[*at].clone()).collect();
+                lost.entry(values).or_default().push(row);
             }
         }
-        if !counts.is_empty() {
-            // Where foreign keys are off, the children outlive their parent.
-            for (key, orphans) in reference.orphans(self.live)? {
-                let key = comparable(self.schema, &reference.parent, key);
-                if let Some(count) = key.and_then(|key| counts.get_mut(&key)) {
-                    *count = count.saturating_sub(orphans);
+        if !lost.is_empty() {
+            self.live.select(&terms, &quoted_identifier(table), &[], |values| {
+                if let Some(equal) = lost.get_mut(&values) {
+                    equal.pop();
                 }
-            }
+            })?;
         }
-        counts.retain(|_, count| *count > 0);
-        Ok(counts.into_keys().collect())
+        Ok(lost.into_values().flatten().collect())
     }
 
     fn parent_key(&self, reference: &Reference, child: &Past<'_>, row: &[Value]) -> Option<Key> {
@@ -150,16 +154,24 @@ impl<'a> Past<'a> {
     }
 }
 
-/// Fails if there are such tables. `option` is the one that names a table.
-pub(crate) fn refuse(mut tables: Vec<String>, option: &str) -> Result<()> {
+/// Fails if there are such tables. `option` is the one that names a table, and does not help for the tables in `updated`.
+pub(crate) fn refuse(mut tables: Vec<String>, option: &str, updated: &[String]) -> Result<()> {
     tables.sort();
     tables.dedup();
     if tables.is_empty() {
         return Ok(());
     }
+    let all = readable(&tables.join(", "));
+    tables.retain(|name| contains(updated, name));
+    let advice = match tables.is_empty() {
+        true => format!("name each of those tables with {option} too"),
+        false => format!(
+            "use `dqlitepy undo`, which also reverts the updates in {}",
+            readable(&tables.join(", "))
+        ),
+    };
     Err(Failure::new(format!(
-        "rows of other tables were deleted or changed together with these rows, and would stay so: {}. What to do: name each \
-         of those tables with {option} too, or accept that with --only-these-tables",
-        readable(&tables.join(", "))
+        "rows of other tables were deleted or changed together with these rows, and would stay so: {all}. What to do: {advice}, \
+         or accept that with --only-these-tables"
     )))
 }

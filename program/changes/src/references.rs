@@ -35,6 +35,8 @@ pub(crate) struct Reference {
     pub(crate) child: Columns,
     /// Has no names if the parent table does not exist.
     pub(crate) parent: Columns,
+    /// The action ON DELETE is SET NULL or SET DEFAULT.
+    pub(crate) detaches: bool,
 }
 
 /// How many rows refer to each key that does not exist.
@@ -56,7 +58,11 @@ impl Reference {
     pub(crate) fn load(live: &Live<'_>, schema: &Schema, tables: &[&Table]) -> Result<Vec<Self>> {
         let from = "sqlite_schema AS s, pragma_foreign_key_list(s.name) AS k \
                     WHERE s.type = 'table' AND s.rootpage ORDER BY s.name, k.id, k.seq";
-        let rows = live.collect(&["s.name", "k.id", "k.[table]", "k.[from]", "k.[to]"], from, &[])?;
+        let rows = live.collect(
+            &["s.name", "k.id", "k.[table]", "k.[from]", "k.[to]", "k.on_delete"],
+            from,
+            &[],
+        )?;
         let references = rows.chunk_by(|a, b| a.get(..2) == b.get(..2)).map(|rows| {
             let texts = |at: usize| rows.iter().filter_map(move |row| schema_text::from_value(row.get(at)?));
             let [child, mut parent] = [(0, 3), (2, 4)].map(|(table, names)| Columns {
@@ -70,7 +76,12 @@ impl Reference {
                 Some(_) => {}
                 None => parent.names.clear(),
             }
-            Self { child, parent }
+            let detaches = texts(5).any(|action| action.starts_with("SET"));
+            Self {
+                child,
+                parent,
+                detaches,
+            }
         });
         let is_changed = |side: &Columns| tables.iter().any(|table| table.name.eq_ignore_ascii_case(&side.table));
         Ok(references

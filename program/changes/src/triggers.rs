@@ -15,16 +15,22 @@ pub(super) fn contains(names: &[String], name: &str) -> bool {
     names.iter().any(|other| other.eq_ignore_ascii_case(name))
 }
 
-/// Returns the ordinary tables to which the triggers of `table` may write on `event`, which is a keyword such as DELETE.
-pub(super) fn written_on(schema: &Schema, table: &str, event: &str) -> Vec<String> {
-    let own = schema
-        .all(Kind::Trigger)
-        .filter(|it| it.table.eq_ignore_ascii_case(table));
-    let fired = own.filter_map(Object::trigger).filter(|trigger| trigger.event == event);
-    let written = fired.flat_map(|trigger| trigger.written_tables);
-    written
-        .filter_map(|name| Some(schema.table(&name)?.name.clone()))
-        .collect()
+/// Returns the triggers that may run on `event` of `table`, also through other triggers. `event` is a keyword such as DELETE.
+pub(super) fn fired_on(schema: &Schema, table: &str, event: &str) -> Vec<Trigger> {
+    let all = schema.objects.iter().filter_map(|it| Some((&it.table, it.trigger()?)));
+    let (mut fired, mut idle): (Vec<_>, Vec<_>) =
+        all.partition(|(on, trigger)| on.eq_ignore_ascii_case(table) && trigger.event == event);
+    let is_reached = |fired: &[(&String, Trigger)], on: &str| fired.iter().any(|it| contains(&it.1.written_tables, on));
+    while let Some(at) = idle.iter().position(|(on, _)| is_reached(&fired, on)) {
+        fired.push(idle.swap_remove(at));
+    }
+    fired.into_iter().map(|(_, trigger)| trigger).collect()
+}
+
+/// Returns the tables, virtual tables and views to which those triggers write in any of the schemas.
+pub(super) fn written_on(schemas: &[&Schema], table: &str, event: &str) -> Vec<String> {
+    let fired = schemas.iter().flat_map(|schema| fired_on(schema, table, event));
+    fired.flat_map(|trigger| trigger.written_tables).collect()
 }
 
 pub(super) struct Triggers<'a> {

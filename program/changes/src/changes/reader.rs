@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use dqlitepy::{Connection as Session, ErrorKind};
-use dqlitepy_base::failure::{Failure, Result};
-use dqlitepy_connect::{self as connect, Connection, milliseconds};
+use dqlitepy_base::failure::{Cause, Failure, Result};
+use dqlitepy_connect::{self as connect, Connection, list, milliseconds};
 
 use super::state::Header;
 use crate::states::live::open_live;
@@ -33,6 +33,9 @@ impl Reader {
         let client = connection.client()?;
         let status = client.status(&client.leader()?)?;
         let cluster = status["cluster_id"].as_str();
+        if let Some(id) = cluster {
+            check_succession(connection, &last.cluster, id)?;
+        }
         let mut connection = connection.clone();
         connection
             .addresses
@@ -119,5 +122,24 @@ impl Reader {
             )),
             Err(error) => Err(error.into()),
         }
+    }
+}
+
+/// Fails if the consumer's copy comes from the cluster `used`, and the cluster `found` has not got its data from that one. The
+/// user can accept such a cluster by naming it.
+fn check_succession(connection: &Connection, used: &str, found: &str) -> Result<()> {
+    if used.is_empty() || used == found || list::names_cluster(&connection.addresses) {
+        return Ok(());
+    }
+    let addresses = list::addresses(&connection.addresses).join(",");
+    let pinned = format!("{addresses},cluster_id={found}");
+    let client = connect::client(&format!("{pinned},used={used}"), connection.leader_timeout_ms)?;
+    match client.leader().map_err(Failure::from) {
+        Err(failure) if failure.cause == Cause::Invalid => Err(Failure::new(format!(
+            "the wrong cluster answers: {found} was neither recovered nor restored from the cluster {used}, whose changes were \
+             reported so far. What to do: if another project has taken the port, give each its own address. If the cluster was \
+             replaced on purpose, run this command once with {pinned} as its cluster"
+        ))),
+        result => result.map(drop),
     }
 }

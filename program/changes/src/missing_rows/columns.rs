@@ -1,6 +1,6 @@
 //! Decides which present column gets the values of each column of the backup.
 //!
-//! Two schemas cannot prove a rename. So wherever one is likely, the user has to decide.
+//! Two schemas cannot prove a rename. So wherever one is possible, the user has to decide.
 
 use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_rows::Table;
@@ -22,6 +22,14 @@ impl Rename {
                 new: new.to_owned(),
             }),
             _ => Err("write OLD=NEW for a renamed column, or OLD= for a dropped one".to_owned()),
+        }
+    }
+
+    /// Leaves a column out.
+    pub(super) fn dropping(table: &str, column: &str) -> Self {
+        Self {
+            old: readable(&format!("{table}.{column}")),
+            new: String::new(),
         }
     }
 
@@ -82,12 +90,14 @@ pub(super) fn targets(old: &Table, new: &Table, renames: &[Rename]) -> Result<Ve
     }
     let is_new = |at: usize| new.columns.get(at).is_some_and(|it| !it.is_generated) && sources(at) == 0;
     let added: Vec<usize> = (0..new.columns.len()).filter(|at| is_new(*at)).collect();
-    // A rename keeps a column's place, and ADD COLUMN appends.
-    let is_doubtful = |at: &usize| match new.column(&old.columns[*at].name) {
-        None if old.columns[*at].is_generated => false,
-        None => !added.is_empty() || old.key.iter().any(|part| part.column == *at),
-        Some(place) if place >= old.columns.len() => is_new(*at),
-        Some(place) => place != *at && targets[place] == Some(*at),
+    // A rename keeps a column's place, and ADD COLUMN appends. So a column that now follows a new or a later one may only have
+    // inherited its name. The values of a column that is gone may have moved into any other.
+    let is_doubtful = |at: &usize| match targets[*at] {
+        None => !old.columns[*at].is_generated,
+        Some(place) => {
+            let first_free = targets[..*at].iter().flatten().max().map_or(0, |last| last + 1);
+            (first_free..place).any(is_new) || targets[*at..].iter().flatten().any(|later| *later < place)
+        }
     };
     undecided.retain(is_doubtful);
     let Some(first) = undecided.first().map(|at| readable(&old.columns[*at].name)) else {

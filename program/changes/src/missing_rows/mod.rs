@@ -5,6 +5,7 @@
 //! The tables are compared in a snapshot. The write lock is held only to check the missing rows again and to insert them.
 
 mod columns;
+mod others;
 mod table;
 
 use std::fmt;
@@ -14,10 +15,9 @@ use dqlitepy_base::failure::{Cause, Failure, Result};
 use dqlitepy_rows::{Database, Schema, Source};
 use serde_json::{Map, Value, json};
 
-use crate::dependents::{self, Dependents};
 use crate::states::live::Live;
-use crate::triggers::{contains, written_on};
 pub use columns::Rename;
+use others::Refilled;
 use table::{Row, Standing, Table, Tail, both_states, is_refusal};
 
 /// SQLITE_CONSTRAINT_FOREIGNKEY.
@@ -120,69 +120,44 @@ impl<'a> RowCopy<'a> {
         })
     }
 
-    /// Counts the missing rows, and changes nothing. Constraints other than the primary key are not checked.
+    /// Counts the missing rows, and changes nothing. Constraints other than the primary key are not checked, nor is what triggers write.
     pub fn plan(&self) -> Result<Outcome<'_>> {
-        let tallies = self.survey_all().map_err(unchanged)?.into_iter().map(|survey| Tally {
+        let (surveys, _) = self.survey_all().map_err(unchanged)?;
+        let tallies = surveys.into_iter().map(|survey| Tally {
             copied: survey.missing.len() as u64,
             ..survey.tally
         });
         Ok(Outcome(tallies.collect()))
     }
 
-    /// Surveys the tables in one snapshot.
-    fn survey_all(&self) -> Result<Vec<Survey<'_>>> {
+    /// Surveys the tables in one snapshot. Also returns the other tables that triggers still have to fill.
+    fn survey_all(&self) -> Result<(Vec<Survey<'_>>, Vec<Refilled>)> {
         self.present.session.execute_batch("BEGIN")?;
         let surveys = self.tables.iter().map(|table| self.survey(table));
         let surveys = surveys.collect::<Result<Vec<_>>>()?;
-        if !self.only_these_tables {
-            self.refuse_dependents(&surveys)?;
-        }
-        self.present.session.execute_batch("ROLLBACK")?;
-        Ok(surveys)
-    }
-
-    /// Fails if tables that the user has not named have lost rows together with the missing ones.
-    fn refuse_dependents(&self, surveys: &[Survey<'_>]) -> Result<()> {
-        let is_left_out = |name: &str| !self.tables.iter().any(|it| it.name.eq_ignore_ascii_case(name));
-        let (mut dependents, mut found) = (Dependents::new(&self.present, &self.schema, is_left_out)?, Vec::new());
-        for Survey { tally, missing, .. } in surveys.iter().filter(|survey| !survey.missing.is_empty()) {
-            let table = tally.table;
-            for row in missing {
-                dependents.note(&table.name, |columns| table.values(row, &columns.names));
-            }
-            // The copy runs the triggers for INSERT, which keep their own tables in step.
-            let refilled = written_on(&self.schema, &table.name, "INSERT");
-            for name in written_on(&self.schema, &table.name, "DELETE") {
-                if is_left_out(&name) && !contains(&refilled, &name) && self.may_have_lost_rows(&name)? {
-                    found.push(name);
-                }
-            }
-        }
-        found.extend(dependents.find(&self.past)?);
-        dependents::refuse(found, "--missing-rows")
-    }
-
-    fn may_have_lost_rows(&self, name: &str) -> Result<bool> {
-        let Ok(table) = Table::new(&self.past.schema, &self.schema, name, &[]) else {
-            return Ok(self.past.schema.table(name).is_some());
+        let refilled = match self.only_these_tables {
+            true => Vec::new(),
+            false => self.check_others(&surveys)?,
         };
-        let mut has_lost = false;
-        self.compare(&table, |_| has_lost = true)?;
-        Ok(has_lost)
+        self.present.session.execute_batch("ROLLBACK")?;
+        Ok((surveys, refilled))
     }
 
     /// Inserts the missing rows in one transaction. It compares the tables again, because they may have changed since the plan.
     pub fn run(&self) -> Result<Outcome<'_>> {
         let session = self.present.session;
         let copy = || -> Result<Outcome<'_>> {
-            let surveys = self.survey_all()?;
+            let (surveys, refilled) = self.survey_all()?;
             session.execute_batch("BEGIN IMMEDIATE")?;
             if self.present.pragma("schema_version")? != self.schema_version {
                 return Err(Failure::new(
                     "the schema has changed meanwhile. What to do: repeat the command",
                 ));
             }
+            let limits = self.filled_twice(&surveys)?;
             let outcome = self.insert_all(surveys)?;
+            self.require_filled_once(&limits, &outcome)?;
+            self.require_refilled(&refilled, &outcome)?;
             session.execute_batch("COMMIT")?;
             Ok(outcome)
         };

@@ -104,7 +104,16 @@ pub(super) fn both_states<'a>(
 
 impl Table {
     pub(super) fn new(past: &Schema, present: &Schema, name: &str, renames: &[Rename]) -> Result<Self> {
-        let [old, new] = both_states(past, present, name)?;
+        Self::of(both_states(past, present, name)?, present, name, renames)
+    }
+
+    /// Also takes an inner table of a virtual one.
+    pub(super) fn of(
+        [old, new]: [&dqlitepy_rows::Table; 2],
+        present: &Schema,
+        name: &str,
+        renames: &[Rename],
+    ) -> Result<Self> {
         let (mut columns, mut origins, mut dropped) = (Vec::new(), Vec::new(), Vec::new());
         for (at, target) in targets(old, new, renames)?.into_iter().enumerate() {
             match target {
@@ -153,6 +162,10 @@ impl Table {
         })
     }
 
+    pub(super) fn has_key(&self) -> bool {
+        !self.key.is_empty()
+    }
+
     /// Calls `take` for each row of the past state.
     pub(super) fn compare(
         &self,
@@ -162,7 +175,8 @@ impl Table {
     ) -> Result<()> {
         let mut census = Census::default();
         self.count(present, &self.rows_from(None), &[], &mut census)?;
-        let old = find(&past.schema, &self.name, "the backup")?;
+        let old = past.schema.table(&self.name);
+        let old = old.ok_or_else(|| Failure::new(format!("the backup has no table {}", self.name)))?;
         past.rows(old).try_for_each(|row| {
             let values = row?.values;
             let row: Row = self.origins.iter().map(|index| values[*index].clone()).collect();

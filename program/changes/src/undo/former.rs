@@ -54,12 +54,12 @@ pub(super) fn record(reference: &Reference, removed: &Orphans) -> Json {
 }
 
 /// Identifies a foreign key in a record, by its tables and columns.
-fn label(Reference { child, parent }: &Reference) -> Json {
+fn label(Reference { child, parent, .. }: &Reference) -> Json {
     json!([child.table, child.names, parent.table, parent.names])
 }
 
 /// Counts the child rows of `state` that have a key in `suspects` and no parent row.
-fn find(state: &Database<'_>, Reference { child, parent }: &Reference, suspects: &Orphans) -> Result<Orphans> {
+fn find(state: &Database<'_>, Reference { child, parent, .. }: &Reference, suspects: &Orphans) -> Result<Orphans> {
     let mut orphans = Orphans::new();
     if let Some(table) = state.schema.table(&child.table) {
         for row in state.rows(table) {

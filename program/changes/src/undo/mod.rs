@@ -17,7 +17,7 @@ use dqlitepy_base::report;
 use dqlitepy_base::terminal::{confirm, warn};
 use dqlitepy_connect::{self as connect, Confirm, Connect};
 use dqlitepy_rows::schema_text::readable;
-use dqlitepy_rows::{Database, Encoding, Row};
+use dqlitepy_rows::{Database, Encoding, Kind, Row};
 use serde_json::{Value as Json, json};
 
 use super::dependents::{self, Dependents};
@@ -336,12 +336,9 @@ fn refuse_dependents(live: &Live<'_>, plan: &mut Plan, request: &Request) -> Res
     let mut dependents = Dependents::new(live, &schema, is_left_out)?;
     plan.ready.read(&plan.tables, |index, batch| {
         let table = &plan.tables[index];
-        for change in &batch {
-            dependents.note(&table.name, |columns| {
-                let [now, then] =
-                    [&change.before, &change.after].map(|row| columns.values(table, &row.as_ref()?.values));
-                then.filter(|then| now.as_ref() != Some(then))
-            });
+        // A row that has kept its key may have been deleted and inserted again, as by REPLACE.
+        for row in batch.iter().filter_map(|change| change.after.as_ref()) {
+            dependents.note(&table.name, |columns| columns.values(table, &row.values));
         }
         Ok(())
     })?;
@@ -349,16 +346,19 @@ fn refuse_dependents(live: &Live<'_>, plan: &mut Plan, request: &Request) -> Res
     for (table, counts) in plan.tables.iter().zip(&plan.ready.counts) {
         // The undo inserts what the period has deleted.
         let events = [
-            ("DELETE", counts.inserted),
+            ("DELETE", counts.inserted + counts.updated),
             ("UPDATE", counts.updated),
-            ("INSERT", counts.deleted),
+            ("INSERT", counts.deleted + counts.updated),
         ];
         for (event, _) in events.into_iter().filter(|(_, rows)| *rows > 0) {
-            let written = written_on(&past.schema, &table.name, event);
-            found.extend(written.into_iter().filter(|name| contains(&plan.others, name)));
+            let written = written_on(&[&past.schema, &schema], &table.name, event);
+            // The plan has checked the virtual tables.
+            let is_written =
+                |name: &&String| contains(&written, name) && schema.object(Kind::VirtualTable, name).is_none();
+            found.extend(plan.others.iter().filter(is_written).cloned());
         }
     }
-    dependents::refuse(found, "--table")
+    dependents::refuse(found, "--table", &[])
 }
 
 /// Returns the plan, unless rows may have moved to other keys.

@@ -44,6 +44,8 @@ pub struct Trigger {
     /// "INSERT", "UPDATE" or "DELETE".
     pub event: String,
     pub written_tables: Vec<String>,
+    /// Those of them that an UPDATE statement names.
+    pub updated_tables: Vec<String>,
     /// The names in its FROM clauses, which include the tables that it reads.
     pub read_names: Vec<String>,
 }
@@ -133,17 +135,22 @@ impl Object {
         let event = terms
             .iter()
             .position(|term| term.is_any(&["INSERT", "UPDATE", "DELETE"]))?;
-        let written = (event + 1..terms.len()).filter_map(|at| match &terms[at..] {
+        let updated = |at: usize| match &terms[at..] {
             [word, or, _, table, ..] if word.is("UPDATE") && or.is("OR") => table.name(),
-            [word, _, table, ..] if word.is("DELETE") => table.name(),
-            [word, table, ..] if word.is_any(&["INTO", "UPDATE"]) && !table.is("SET") => table.name(),
+            [word, table, ..] if word.is("UPDATE") && !table.is("SET") => table.name(),
             _ => None,
+        };
+        let written = (event + 1..terms.len()).filter_map(|at| match &terms[at..] {
+            [word, _, table, ..] if word.is("DELETE") => table.name(),
+            [word, table, ..] if word.is("INTO") => table.name(),
+            _ => updated(at),
         });
         let clauses = terms.split(|term| term.is("FROM")).skip(1);
         let read = clauses.flat_map(|clause| clause.iter().take_while(|term| !term.is_any(&["WHERE", ";"])));
         Some(Trigger {
             event: terms[event].text.to_ascii_uppercase(),
             written_tables: written.collect(),
+            updated_tables: (event + 1..terms.len()).filter_map(updated).collect(),
             read_names: read.filter_map(Term::name).collect(),
         })
     }
