@@ -582,12 +582,6 @@ typedef unsigned long long dqlitepy_node_id;
 typedef unsigned long long dqlitepy_handle;
 
 /**
- * The entry point of a SQLite extension, cast to this type as for sqlite3_auto_extension. Its real type is
- * `int (*)(sqlite3 *, char **, const sqlite3_api_routines *)`.
- */
-typedef void (*dqlitepy_extension_entry)(void);
-
-/**
  * One SQL value, as a parameter or in a row. The member `type` determines which other members are valid.
  */
 typedef struct {
@@ -607,6 +601,12 @@ typedef struct {
    */
   uint64_t size;
 } dqlitepy_value;
+
+/**
+ * The entry point of a SQLite extension, cast to this type as for sqlite3_auto_extension. Its real type is
+ * `int (*)(sqlite3 *, char **, const sqlite3_api_routines *)`.
+ */
+typedef void (*dqlitepy_extension_entry)(void);
 
 /**
  * Runs the statements of a transaction for dqlitepy_session_run_transaction, on the caller's thread.
@@ -3314,6 +3314,25 @@ int dqlitepy_node_set_replay(dqlitepy_handle handle,
 int dqlitepy_node_query_exact(dqlitepy_handle handle,
                               const char *sql,
                               char **json_out);
+
+/**
+ * Executes one change for each set of values, inside the transaction that dqlitepy_node_exec has begun. The batch is atomic.
+ *
+ * @param handle a running node with an open database
+ * @param sql NUL-terminated UTF-8: one INSERT, REPLACE, UPDATE or DELETE
+ * @param values `sets` times `columns` values, set by set. They are read only during the call
+ * @param columns the number of the statement's parameters, 1 or more
+ * @param sets the number of sets
+ * @param rows_affected_out receives the number of changed rows of all sets, 0 on failure; may be NULL
+ * @note Blocks as dqlitepy_node_exec.
+ * @return as dqlitepy_node_exec; DQLITEPY_MISUSE also without an open transaction
+ */
+int dqlitepy_node_exec_batch(dqlitepy_handle handle,
+                             const char *sql,
+                             const dqlitepy_value *values,
+                             uint64_t columns,
+                             uint64_t sets,
+                             int64_t *rows_affected_out);
 
 /**
  * Like dqlitepy_node_query, with a pickle in place of JSON. Python's `pickle.loads` makes the same list of dictionaries of it as

@@ -150,6 +150,7 @@ static const struct callee {
 	CALLEE(node_exec, "insoo"),
 	CALLEE(node_query, "insT"),
 	CALLEE(node_query_exact, "insT"),
+	CALLEE(node_exec_batch, "insvC1o"),
 	CALLEE(node_query_pickle, "insTo"),
 	CALLEE(session_query_pickle, "iesTo"),
 	CALLEE(json_quote_integers, "iNT"),

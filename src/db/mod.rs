@@ -29,6 +29,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::client::{Connector, WakeSlot, interrupted};
 use crate::db::group_commit::{Assignment, Group};
+use crate::db::handles::bound_statement::exec_inside;
 use crate::db::session::Sink;
 use crate::db::session::variants::is_unannounced_write;
 use crate::db::sql::{Kind as Sql, Statement};
@@ -149,6 +150,14 @@ impl Database {
             return self.exec_with_others(sql, interrupts, deadline);
         }
         self.exec_on(&mut *self.lock(interrupts, deadline)?, sql, deadline)
+    }
+
+    /// Runs `sql` for all sets of values or for none, inside the open transaction. Returns the number of changed rows.
+    pub(crate) fn exec_batch(&self, sql: &str, sets: &[&[Value<'_>]], deadline: Instant) -> Result<i64> {
+        let mut session = self.lock(self.wake.interrupts(), deadline)?;
+        let count = endable(&mut session, |session| exec_inside(session, sql, sets, deadline));
+        self.private.store(is_private(&session), Ordering::Release);
+        count
     }
 
     /// Queues a statement so that it runs in one transaction with the statements of other waiting threads (a group commit). Used

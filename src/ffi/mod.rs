@@ -16,7 +16,8 @@ mod code_names;
 mod last_errors;
 
 mod node;
-mod pickled;
+
+mod corrections;
 
 mod health;
 

@@ -205,6 +205,32 @@ pub(super) fn exec_batch(
     })
 }
 
+/// Runs a batch inside the open transaction of a session that has no handle, such as a node's own.
+pub(in crate::db) fn exec_inside(
+    core: &mut Session,
+    sql: &str,
+    sets: &[&[Value<'_>]],
+    deadline: Instant,
+) -> Result<i64> {
+    let mut all = statements(sql);
+    let statement = all.next().filter(|it| matches!(it.kind, Sql::Insert | Sql::Change));
+    let (Some(statement), None) = (statement, all.next()) else {
+        return Err(Error::invalid("a batch runs one INSERT, REPLACE, UPDATE or DELETE"));
+    };
+    if !core.in_transaction() {
+        return Err(Error::misuse("a batch on a node's handle needs an open transaction"));
+    }
+    if sets.is_empty() {
+        return Ok(0);
+    }
+    let copies = sets.iter().map(|set| {
+        let copy = memory::collect(set.iter().zip(1..).map(|(it, at)| Owned::copy(*it, at)), "values")?;
+        check_total(&copy, sql).map(|()| copy)
+    });
+    let batch = Batch::from(memory::collect(copies, "sets of values")?);
+    run_batch(core, &statement, &batch, None, deadline)
+}
+
 fn run_batch(
     core: &mut Session,
     statement: &Statement<'_>,

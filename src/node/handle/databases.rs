@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::db::{self, Changes, Database};
+use crate::db::{self, Changes, Database, Value};
 use crate::error::{Error, Result};
 use crate::node::handle::{Node, Running};
 
@@ -23,6 +23,12 @@ impl Node {
     pub(crate) fn exec(&self, sql: &str) -> Result<Changes> {
         self.call_when_joined(&self.starts, |running, deadline| {
             running.database()?.exec(sql, deadline)
+        })
+    }
+
+    pub(crate) fn exec_batch(&self, sql: &str, sets: &[&[Value<'_>]]) -> Result<i64> {
+        self.call_when_joined(&self.starts, |running, deadline| {
+            running.database()?.exec_batch(sql, sets, deadline)
         })
     }
 

@@ -22,6 +22,7 @@ const NOT_WRAPPED: &[&str] = &[
     "dqlitepy_node_exec",
     "dqlitepy_node_query",
     "dqlitepy_node_query_exact",
+    "dqlitepy_node_exec_batch",
     "dqlitepy_node_query_pickle",
     "dqlitepy_session_query_pickle",
     // dqlitepy_node_set_option does the same.

@@ -1,13 +1,55 @@
-//! Exports the queries whose result is a pickle, for the wheel's corrections of dqlitepy.
+//! Exports the calls with which the wheel's corrections of dqlitepy move many values at once.
 
 use std::ffi::{c_char, c_int};
 
 use crate::db::{Next, SharedSession, may_change, without_rows};
 use crate::error::{Error, Kind, Result};
 use crate::ffi::guard::{guard_on, with};
-use crate::ffi::{alloc, args, dqlitepy_handle, object};
+use crate::ffi::{alloc, args, dqlitepy_handle, dqlitepy_value, object};
+use crate::memory;
 use crate::node::Node;
 use crate::render::Pickle;
+
+/// Executes one change for each set of values, inside the transaction that dqlitepy_node_exec has begun. The batch is atomic.
+///
+/// @param handle a running node with an open database
+/// @param sql NUL-terminated UTF-8: one INSERT, REPLACE, UPDATE or DELETE
+/// @param values `sets` times `columns` values, set by set. They are read only during the call
+/// @param columns the number of the statement's parameters, 1 or more
+/// @param sets the number of sets
+/// @param rows_affected_out receives the number of changed rows of all sets, 0 on failure; may be NULL
+/// @note Blocks as dqlitepy_node_exec.
+/// @return as dqlitepy_node_exec; DQLITEPY_MISUSE also without an open transaction
+///
+/// # Safety
+/// `sql` is NULL or a NUL-terminated string, `values` is as for dqlitepy_queue_session_exec_batch, and `rows_affected_out` is NULL
+/// or writable.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_node_exec_batch(
+    handle: dqlitepy_handle,
+    sql: *const c_char,
+    values: *const dqlitepy_value,
+    columns: u64,
+    sets: u64,
+    rows_affected_out: *mut i64,
+) -> c_int {
+    // SAFETY: the caller's promise.
+    let out = unsafe { args::optional_out(rows_affected_out) };
+    guard_on(handle, || {
+        // SAFETY: the caller's promise.
+        let sql = unsafe { args::text(sql, "sql") }?;
+        // SAFETY: the caller's promise.
+        let values = unsafe { args::list(values, columns.saturating_mul(sets), "values") }?;
+        let width = c_int::try_from(columns).ok().filter(|width| *width > 0);
+        let width = width.ok_or_else(|| Error::invalid(format!("a set cannot have {columns} values")))?;
+        // SAFETY: the caller's promise.
+        let read = |(value, at)| unsafe { args::value(value, at) };
+        let values = memory::collect(values.iter().zip((1..=width).cycle()).map(read), "values")?;
+        let sets = memory::collect(values.chunks(width as usize).map(Ok), "sets of values")?;
+        args::set(out, object::<Node>(handle)?.exec_batch(sql, &sets)?);
+        Ok(())
+    })
+}
 
 /// Like dqlitepy_node_query, with a pickle in place of JSON. Python's `pickle.loads` makes the same list of dictionaries of it as
 /// `json.loads` makes of that JSON, in less time. The pickle has protocol 3, and calls only `str`.
