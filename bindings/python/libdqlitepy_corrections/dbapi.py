@@ -7,7 +7,7 @@ import threading
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from libdqlitepy_corrections import mocks
+from libdqlitepy_corrections import many, mocks
 from libdqlitepy_corrections import node as node_corrections
 from libdqlitepy_corrections.node import NodeTransaction, Rows
 from libdqlitepy_corrections.offer import Offer
@@ -92,8 +92,7 @@ class Connection:
         """Rolls back this connection's own transaction, and closes the connection."""
         with self._lock:
             self._closed = True
-            self._session.report_changes()
-            self._session.close()
+            self._session.release()
 
     def __exit__(self, kind: object, *_: object) -> None:
         try:
@@ -147,8 +146,19 @@ class Connection:
                     self._session.close()
                 raise self._dbapi.OperationalError(f"Failed to rollback transaction: {error}") from error
 
-    def _run(self, sql: Sql, text: str) -> tuple[list[str] | None, Rows, int, int]:
-        """Returns the names of the columns (None if it is no query), the rows, the last rowid and the number of rows."""
+    def _run(self, sql: Sql, text: Any) -> tuple[list[str] | None, Rows, int, int]:
+        """Returns the names of the columns (None if it is no query), the rows, the last rowid and the number of rows.
+
+        `text` is the SQL with its literals. For a change, it may be a Batch.
+        """
+        if sql.only_reads and not sql.needs_rowid:
+            with self._lock:
+                # A read outside every transaction changes none of the state that the steps below follow.
+                is_special = self._has_failed or self._is_failure_known or self._is_implicit or self._offer.is_active
+                if not (is_special or self.node._corrections.transactions or self._session.is_inside()):
+                    self._session.apply_shared()
+                    names, rows = self._session.query(text)
+                    return names, rows, 0, len(rows)
         if sql.needs_turn or "COMMIT" in sql.verbs or "END" in sql.verbs:
             self._wait_for_node()
         if not (sql.controls_transaction or "TO" in sql.verbs):
@@ -289,8 +299,8 @@ class Cursor:
         try:
             sql = parse(operation)
             # dqlitepy still writes each literal, so that values are stored as before.
-            values = [storable(value) for value in parameters or ()]
-            text = sql.paste([self._bind_parameters("?", [value]) for value in values])
+            values = [it if type(it) is int else self._bind_parameters("?", [storable(it)]) for it in parameters or ()]
+            text = sql.paste(values)
             if values and sql.pragmas:
                 sql = parse(text)  # parsed again with the literals, because the PRAGMAs' values are shared
             names, rows, rowid, self._rowcount = self.connection._run(sql, text)
@@ -298,8 +308,23 @@ class Cursor:
             raise self._dbapi.ProgrammingError(f"Failed to execute SQL: {error}") from error
         self._rows, self._lastrowid = iter(rows), rowid or None
         if names is not None:
-            self._description = tuple((name, *[None] * 6) for name in names)
+            self._description = tuple([(name, None, None, None, None, None, None) for name in names])
         return self
+
+    def executemany(self, operation: str, seq_of_parameters: Sequence[Sequence[Any]]) -> Cursor:
+        """Runs the SQL for each row. The rows before a failed one stay."""
+        # A subclass's execute must see each row.
+        if type(self).execute is not Cursor.execute or not many.suits(operation, seq_of_parameters):
+            return super().executemany(operation, seq_of_parameters)  # type: ignore[misc, no-any-return]
+        steps = list(many.run(self, operation, seq_of_parameters))
+        self._rowcount = sum(count for _, count in steps)
+        self._lastrowid = next((rowid for rowid, _ in reversed(steps) if rowid), None)
+        return self
+
+    def fetchall(self) -> list[tuple[Any, ...]]:
+        """Returns the remaining rows."""
+        self._check_closed()
+        return list(self._rows)
 
     def fetchone(self) -> tuple[Any, ...] | None:
         """Returns the next row, or None after the last one."""

@@ -16,7 +16,9 @@ import weakref
 from types import SimpleNamespace
 from typing import Any
 
+from libdqlitepy_corrections import batches, results
 from libdqlitepy_corrections.settings import OF_NODE, Settings, foreign_keys
+from libdqlitepy_corrections.spares import Spares
 from libdqlitepy_corrections.sql import Sql, parse
 from libdqlitepy_corrections.turns import Begun, Turns
 
@@ -31,21 +33,21 @@ _CONFLICT = (
     'A transaction that begins with the statement "BEGIN IMMEDIATE" keeps other writers out'
 )
 # These patterns let most texts skip the parser. The blanks exclude line ends, because many line ends in a row would otherwise
-# take quadratic time.
-_START = r"(?:\A|[;/)\n\ufeff])[^\S\n]*"
-_MAY_MATTER = re.compile(rf"{_START}(?:BEGIN|COMMIT|END|ROLLBACK|SAVEPOINT|RELEASE|PRAGMA)\b|LAST_INSERT_ROWID", re.IGNORECASE)
-_MAY_INSERT = re.compile(rf"{_START}(?:INSERT|REPLACE)\s+(?:INTO|OR)\b", re.IGNORECASE)
-_MAY_CHANGE = re.compile(rf"{_START}(?:INSERT|REPLACE|UPDATE|DELETE)\b", re.IGNORECASE)
-_MAY_WRITE = re.compile(rf"{_START}(?:INSERT|REPLACE|UPDATE|DELETE|CREATE|DROP|ALTER|PRAGMA)\b", re.IGNORECASE)
+# take quadratic time. They search the text in capitals, after a semicolon, which is many times as fast as IGNORECASE and \A.
+_START = r"[;/)\n\ufeff][^\S\n]*"
+_MAY_MATTER = re.compile(rf"{_START}(?:BEGIN|COMMIT|END|ROLLBACK|SAVEPOINT|RELEASE|PRAGMA)\b")
+_MAY_INSERT = re.compile(rf"{_START}(?:INSERT|REPLACE)\s+(?:INTO|OR)\b")
+_MAY_CHANGE = re.compile(rf"{_START}(?:INSERT|REPLACE|UPDATE|DELETE)\b")
+_MAY_WRITE = re.compile(rf"{_START}(?:INSERT|REPLACE|UPDATE|DELETE|CREATE|DROP|ALTER|PRAGMA)\b")
 _NO_SQL = parse("")
 _DECLARATIONS = """
-typedef struct { int type; int64_t integer; double real; const char *data; uint64_t size; } dqlitepy_value;
 int dqlitepy_node_query_exact(dqlitepy_handle, const char *, char **);
 int dqlitepy_last_sqlite_code(void);
 int dqlitepy_node_set_replay(dqlitepy_handle, uint64_t);
 int dqlitepy_session_set_replay(dqlitepy_handle, uint64_t);
 int dqlitepy_session_offer_lock(dqlitepy_handle);
 int dqlitepy_session_open(dqlitepy_handle, const char *, dqlitepy_handle *);
+int dqlitepy_session_reset(dqlitepy_handle);
 int dqlitepy_session_close(dqlitepy_handle);
 int dqlitepy_session_set_busy_timeout(dqlitepy_handle, unsigned int);
 int dqlitepy_session_set_foreign_keys(dqlitepy_handle, int);
@@ -53,11 +55,6 @@ int dqlitepy_session_in_transaction(dqlitepy_handle, int *);
 int dqlitepy_session_state(dqlitepy_handle, int *, char **);
 int dqlitepy_session_resume(dqlitepy_handle, const char *);
 int dqlitepy_session_exec(dqlitepy_handle, const char *, int64_t, int64_t *, int64_t *);
-int dqlitepy_session_query(dqlitepy_handle, const char *, int64_t, dqlitepy_handle *);
-int dqlitepy_rows_column_count(dqlitepy_handle, int *);
-int dqlitepy_rows_column_name(dqlitepy_handle, int, const char **);
-int dqlitepy_rows_fetch(dqlitepy_handle, dqlitepy_value *, uint64_t, uint64_t *);
-int dqlitepy_rows_close(dqlitepy_handle);
 """
 
 
@@ -68,8 +65,9 @@ class State:
 
     def __init__(self, module: Any, originals: tuple[Any, Any], busy_timeout_ms: int | None) -> None:
         self.originals = originals
-        """dqlitepy's own Node.exec and Node.query."""
+        """Node.exec and Node.query, without what this module adds."""
         self.ffi, self._module, self.busy_timeout_ms = module.ffi, module, busy_timeout_ms
+        self.int_pointer = self.ffi.typeof("int *")
         self.starts = 0
         self.database: str | None = None
         self.transactions: dict[str | None, Begun] = {}
@@ -82,7 +80,7 @@ class State:
         self.selection = threading.Lock()
         """Keeps `database` equal to the library's choice."""
         self.pragmas: dict[str | None, dict[str, str]] = {}
-        self.settings = Settings({})
+        self.settings, self.spares = Settings({}), Spares()
         self._inserters = threading.local()
         self._writers, self._clock = threading.local(), itertools.count(1)
         _states.add(self)
@@ -131,7 +129,7 @@ class State:
         """Raises dqlitepy's own error for a failed call of this thread."""
         if code:
             try:
-                self._module.handle_c_errors(node._lib, code, function, node_id=node.id, node_address=node.address)
+                self._module.handle_c_errors(node._lib, code, function, node_id=node._id, node_address=node._address)
             except Exception as error:
                 _explain_conflict(node, error)
                 raise
@@ -183,9 +181,11 @@ class NodeTransaction:
                     f"end it, or call node.open_db({self._database!r}) before it"
                 )
 
-    def exec(self, sql: str) -> tuple[int, int]:
+    def exec(self, sql: str | batches.Batch) -> tuple[int, int]:
         with self._node._lock:
             self._check_database()
+            if isinstance(sql, batches.Batch):
+                return sql.run(lambda: self._send(sql), self._rowid)
             changes: tuple[int, int] = self._node.exec(sql)
             return changes
 
@@ -195,6 +195,19 @@ class NodeTransaction:
             if rows := self._node.query(sql):
                 return list(rows[0]), [tuple(row.values()) for row in rows]
             return self._names(sql) if parse(sql).only_reads else [], []
+
+    def _send(self, batch: batches.Batch) -> int:
+        """The first row has run alone, so the state already has this transaction's changes."""
+        node = self._node
+        try:
+            return batch.send_to_node(node._lib, node._handle, lambda code: self._state.check(node, code, "dqlitepy_node_exec"))
+        except Exception as error:
+            if getattr(error, "code", 0) >= _SQL_ERRORS:
+                _ask(node)
+            raise
+
+    def _rowid(self) -> int:
+        return int(results.query_of_node(self._node, "SELECT last_insert_rowid() AS id")[0]["id"])
 
     def _names(self, sql: str) -> list[str]:
         """Repeats a read in the form that has names even without rows."""
@@ -216,9 +229,9 @@ def correct(node_class: Any) -> None:
     if hasattr(node_class.exec, "__wrapped__"):  # dqlitepy.dbapi is being reloaded
         return
     module = importlib.import_module(node_class.__module__)
-    module.ffi.cdef(_DECLARATIONS)
+    module.ffi.cdef(_DECLARATIONS + batches.DECLARATIONS + results.DECLARATIONS)
     create, start, open_db = node_class.__init__, node_class.start, node_class.open_db
-    run, query, stop = node_class.exec, node_class.query, node_class.stop
+    run, query, stop = node_class.exec, results.query_of_node, node_class.stop
 
     def replaces(original: Any) -> Any:
         return lambda function: setattr(node_class, original.__name__, functools.wraps(original)(function))
@@ -238,6 +251,7 @@ def correct(node_class: Any) -> None:
     def noting_stop(node: Any) -> None:
         with node._lock:
             stop(node)
+            node._corrections.spares.close()
             for begun in node._corrections.transactions.values():
                 begun.ended.set()
             node._corrections.report_changes()
@@ -246,7 +260,7 @@ def correct(node_class: Any) -> None:
         state = node._corrections
         with state.selection:
             if db_name == state.database and db_name not in state.transactions:
-                open_db(_without_lock(node), db_name)
+                _call_at_once(open_db, node, db_name)
                 return
         with node._lock, state.selection:
             open_db(node, db_name)
@@ -274,7 +288,7 @@ def correct(node_class: Any) -> None:
     replaces(stop)(noting_stop)
     replaces(open_db)(noting_database)
     replaces(run)(noting_exec)
-    replaces(query)(noting_query)
+    replaces(node_class.query)(noting_query)
 
 
 def _follow(call: Any, node: Any, sql: str) -> Any:
@@ -304,7 +318,8 @@ def _run(call: Any, node: Any, sql: str) -> Any:
         if foreign_keys(parsed):
             state.settings.publish_foreign_keys(query(node, "PRAGMA foreign_keys")[0]["foreign_keys"])
 
-    parsed = parse(sql.partition("\0")[0]) if _MAY_MATTER.search(sql) else _NO_SQL
+    capitals = f";{sql.upper()}"
+    parsed = parse(sql.partition("\0")[0]) if _MAY_MATTER.search(capitals) or "LAST_INSERT_ROWID" in capitals else _NO_SQL
     state.check_rowid(parsed, state.database, state)
     if parsed.controls_transaction and (failed := (threading.get_ident(), state.database)) in state.rolled_back:
         state.rolled_back.remove(failed)
@@ -322,11 +337,11 @@ def _run(call: Any, node: Any, sql: str) -> Any:
         raise
     # Only a text that may be a read is worth the parser's time.
     is_plain_exec = call is run and "PRAGMA" not in parsed.verbs
-    if _MAY_WRITE.search(sql) and (is_plain_exec or parse(sql.partition("\0")[0]).writes):
+    if _MAY_WRITE.search(capitals) and (is_plain_exec or parse(sql.partition("\0")[0]).writes):
         state.note_write()
-    if _MAY_INSERT.search(sql):
+    if _MAY_INSERT.search(capitals):
         state.note_insert(state.database, state)
-    if state.database in state.transactions and _MAY_CHANGE.search(sql):
+    if state.database in state.transactions and _MAY_CHANGE.search(capitals):
         state.changed.add(state.database)
     state.settings.publish(parsed, OF_NODE)
     publish_foreign_keys()
@@ -369,6 +384,17 @@ def _explain_conflict(node: Any, error: BaseException) -> None:
 def _try(node: Any, sql: bytes) -> int:
     null = node._corrections.ffi.NULL
     return int(node._lib.dqlitepy_node_exec(node._handle, sql, null, null))
+
+
+def _call_at_once(method: Any, node: Any, argument: str) -> None:
+    """Takes the node's lock only if it is free, which costs less than `_without_lock`."""
+    if not node._lock.acquire(blocking=False):
+        method(_without_lock(node), argument)
+        return
+    try:
+        method(node, argument)
+    finally:
+        node._lock.release()
 
 
 def _without_lock(node: Any) -> Any:

@@ -7,15 +7,13 @@ import resource
 import weakref
 from typing import Any
 
-from libdqlitepy_corrections import times
+from libdqlitepy_corrections.batches import Batch
 from libdqlitepy_corrections.node import Rows, State, report_loss
+from libdqlitepy_corrections.results import Reader
 
 # From dqlitepy.h.
-_ROW, _DONE = 200, 201
-_INTEGER, _FLOAT, _NULL, _UNIXTIME, _ISO8601, _BOOLEAN = 1, 2, 5, 9, 10, 11
 _STATE_TRANSACTION, _STATE_TEMPORARY, _STATE_COUNTERS = 1, 2, 4
 _FOREIGN_KEYS_FIXED = 5
-_ROWS_AT_ONCE = 64
 
 # A node serves 1,000 clients, or a quarter of the process's descriptors. Idle connections may take half of that.
 _MOST_OPEN, _DESCRIPTORS_FOR_EACH = 500, 8
@@ -39,34 +37,38 @@ class Session:
         self._node, self._lib, self._database = node, node._lib, database
         self._state: State = node._corrections
         self._ffi = self._state.ffi
+        self._reader = Reader(self._ffi, self._lib)
         self._starts = 0
         self._settings: bytes | None = b""
         """The PRAGMAs for the session that follows a restart of the node. None if that session would lack something."""
         self.shared = self._state.settings_of(database)
 
     def is_inside(self) -> bool:
-        inside = self._ffi.new("int *")
-        return bool(self._handle) and self._lib.dqlitepy_session_in_transaction(self._handle, inside) == 0 and inside[0] != 0
+        if not (handle := self._handle):
+            return False
+        inside = self._ffi.new(self._state.int_pointer)
+        return bool(self._lib.dqlitepy_session_in_transaction(handle, inside) == 0 and inside[0])
 
-    def exec(self, sql: str) -> tuple[int, int]:
+    def exec(self, sql: str | Batch) -> tuple[int, int]:
+        """Returns the last rowid and the number of changed rows."""
+        if isinstance(sql, Batch):
+            return sql.run(lambda: sql.send_to_session(self._lib, self._connected(), self._check), self._rowid)
         numbers = self._ffi.new("int64_t[2]")
-        self._check(self._lib.dqlitepy_session_exec(self._connected(), sql.encode(), -1, numbers, numbers + 1))
+        if code := self._lib.dqlitepy_session_exec(self._connected(), sql.encode(), -1, numbers, numbers + 1):
+            self._check(code)
         return numbers[0], numbers[1]
 
     def query(self, sql: str) -> tuple[list[str], Rows]:
-        rows = self._ffi.new("dqlitepy_handle *")
-        try:
-            self._check(self._lib.dqlitepy_session_query(self._connected(), sql.encode(), -1, rows))
-            names = self._names(rows[0])
-            return names, self._fetch(rows[0], len(names))
-        finally:
-            if rows[0]:
-                self._lib.dqlitepy_rows_close(rows[0])
+        code, result = self._reader.read(self._lib.dqlitepy_session_query_pickle, self._connected(), sql)
+        if code:
+            self._check(code)
+        return result  # type: ignore[no-any-return]
 
     def apply_shared(self) -> None:
         """Runs the PRAGMAs that the Node or another connection has set."""
-        self._connected()
-        self.shared.apply(self.exec, self._starts, is_inside=self.is_inside())
+        if self.shared.values:
+            self._connected()
+            self.shared.apply(self.exec, self._starts, is_inside=self.is_inside())
 
     def foreign_keys(self) -> int:
         return int(self.query("PRAGMA foreign_keys")[1][0][0])
@@ -96,6 +98,16 @@ class Session:
             self.shared = self._state.settings_of(self._database)
             self._lib.dqlitepy_session_close(handle)
 
+    def release(self) -> None:
+        """Closes the session for good, and leaves its handle to a later connection if possible."""
+        if not self._handle or self.has_ended() or self.is_inside():
+            self.report_changes()
+            self.close()
+            return
+        handle, self._handle = self._handle, 0
+        _open.pop(id(self), None)
+        self._state.spares.keep(self._lib, handle, self._database, self._starts)
+
     def report_changes(self) -> None:
         """Tells the user if a transaction that nobody will commit has changes."""
         if self.has_changes and self.is_inside():
@@ -103,10 +115,11 @@ class Session:
             report_loss(self._database, 'Call commit(), or give SQLAlchemy\'s engine isolation_level="AUTOCOMMIT"')
 
     def __del__(self) -> None:
-        try:
-            self.report_changes()
-        finally:
-            self.close()
+        if self._handle:
+            try:
+                self.report_changes()
+            finally:
+                self.close()
 
     def _report(self) -> tuple[int, bytes] | None:
         """Returns the flags and the text of dqlitepy_session_state."""
@@ -149,68 +162,45 @@ class Session:
 
     def _connected(self) -> int:
         self._used_at = self._state.now()
-        if self.has_ended() and not self.is_inside():
+        if self._handle and self.has_ended() and not self.is_inside():
             self.close()
         if not self._handle:
             if self._settings is None:
                 raise RuntimeError("a restart of the node has ended this connection's temporary objects: connect again")
-            self._make_room()
-            handle, self._starts = self._ffi.new("dqlitepy_handle *"), self._state.starts
-            self._check(self._lib.dqlitepy_session_open(self._node._handle, self._database.encode(), handle))
-            self._handle, _open[id(self)] = handle[0], weakref.ref(self)
+            self._starts = self._state.starts
             try:
-                # The other connections would take a transaction's suspended foreign keys for their shared setting.
-                self._check(self._lib.dqlitepy_session_set_foreign_keys(self._handle, _FOREIGN_KEYS_FIXED))
-                if self._state.busy_timeout_ms is not None:
-                    self._check(self._lib.dqlitepy_session_set_busy_timeout(self._handle, int(self._state.busy_timeout_ms)))
-                if self._state.replay_limit:
-                    self._check(self._lib.dqlitepy_session_set_replay(self._handle, self._state.replay_limit))
+                self._handle = self._state.spares.take(self._database, self._starts)
+                if not self._handle:
+                    self._open_handle()
+                _open[id(self)] = weakref.ref(self)
                 if saved := self._settings if self._parked is None else self._parked:
                     self._check(self._lib.dqlitepy_session_resume(self._handle, saved))
                 self._parked = None
-                if self.is_inside():  # the settings were saved during a transaction that has ended since
+                if saved and self.is_inside():  # the settings were saved during a transaction that has ended since
                     self.exec("ROLLBACK")
             except BaseException:
                 self.close()
                 raise
         return self._handle
 
+    def _open_handle(self) -> None:
+        self._make_room()
+        handle = self._ffi.new("dqlitepy_handle *")
+        self._check(self._lib.dqlitepy_session_open(self._node._handle, self._database.encode(), handle))
+        self._handle = handle[0]
+        # The other connections would take a transaction's suspended foreign keys for their shared setting.
+        self._check(self._lib.dqlitepy_session_set_foreign_keys(self._handle, _FOREIGN_KEYS_FIXED))
+        if self._state.busy_timeout_ms is not None:
+            self._check(self._lib.dqlitepy_session_set_busy_timeout(self._handle, int(self._state.busy_timeout_ms)))
+        if self._state.replay_limit:
+            self._check(self._lib.dqlitepy_session_set_replay(self._handle, self._state.replay_limit))
+
     def _check(self, code: int) -> None:
         # dqlitepy chooses the error's class by the word "node".
         self._state.check(self._node, code, "the node's session")
 
-    def _names(self, rows: int) -> list[str]:
-        count, name, names = self._ffi.new("int *"), self._ffi.new("const char **"), []
-        self._check(self._lib.dqlitepy_rows_column_count(rows, count))
-        for column in range(count[0]):
-            self._check(self._lib.dqlitepy_rows_column_name(rows, column, name))
-            names.append(self._ffi.string(name[0]).decode("utf-8", "surrogateescape"))
-        return names
-
-    def _fetch(self, rows: int, columns: int) -> Rows:
-        values, count = self._ffi.new("dqlitepy_value[]", columns * _ROWS_AT_ONCE), self._ffi.new("uint64_t *")
-        result: Rows = []
-        while (code := self._lib.dqlitepy_rows_fetch(rows, values, _ROWS_AT_ONCE, count)) == _ROW:
-            fetched = map(self._value, values[0 : count[0] * columns])
-            result += zip(*[fetched] * columns, strict=True)
-        self._check(0 if code == _DONE else code)
-        return result
-
-    def _value(self, value: Any) -> Any:
-        """Returns what Python's parser makes of the JSON of dqlitepy_node_query."""
-        kind = value.type
-        if kind == _INTEGER:
-            return value.integer
-        if kind == _FLOAT:
-            return value.real
-        if kind == _NULL:
-            return None
-        if kind == _BOOLEAN:
-            return value.integer != 0
-        if kind == _UNIXTIME:
-            return times.of_seconds(value.integer)
-        text = self._ffi.unpack(value.data, value.size).decode("utf-8", "surrogateescape") if value.size else ""
-        return times.of_text(text) if kind == _ISO8601 else text
+    def _rowid(self) -> int:
+        return int(self.query("SELECT last_insert_rowid()")[1][0][0])
 
 
 def _open_sessions() -> list[Session]:

@@ -4,14 +4,22 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Sequence
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from itertools import pairwise
+from typing import Any
 
 _LETTER = r"(?:[\w$]|[^\x00-\x7f])"
-_TOKEN = re.compile(
-    r"(?P<gap>[\s\ufeff]+|--[^\n]*|/\*.*?(?:\*/|\Z))"
+_WORD = (
+    r"(?P<gap>[\s\ufeff]+|--[^\n]*\n?|/\*.*?(?:\*/|\Z))"
     r"""|'[^']*'?|"[^"]*"?|`[^`]*`?|\[[^]]*]?"""
-    rf"|\?\d*|[:@#]?{_LETTER}+|.",
+    rf"|\?\d*|[:@#]?{_LETTER}+|."
+)
+_TOKEN = re.compile(_WORD, re.DOTALL | re.ASCII)
+# Only the verb of a change matters, up to its first comment or placeholder. Taking all that as one token is ten times as fast.
+_ORDINARY = r"""[^'"`\[;?:@#$/-]*"""
+_TOKEN_OR_CHANGE = re.compile(
+    r"(?:\A|(?<=;))\s*(?P<verb>(?i:INSERT|UPDATE|DELETE|REPLACE(?=\s+INTO\s)))\s"
+    rf"""{_ORDINARY}(?:(?:'[^']*'|"[^"]*"|`[^`]*`|\[[^]]*]|-(?!-)|/(?!\*)){_ORDINARY})*(?=[;?]|\Z)|{_WORD}""",
     re.DOTALL | re.ASCII,
 )
 # A literal could form one token with these characters, such as the comment in `a--5` or the blob in `x'41'`.
@@ -33,17 +41,23 @@ class Sql:
     def __init__(self, text: str) -> None:
         if "\0" in text:
             raise ValueError("the SQL contains a NUL character")
-        tokens = [token for token in _TOKEN.finditer(text) if not token["gap"]]
-        marks = [token.start() for token in tokens if token[0] == "?"]
-        self._pieces = [text[start + 1 : end] for start, end in pairwise([-1, *marks, len(text)])]
-        statements = list(_statements([token[0].upper() for token in tokens]))
-        self._needs_values = [word for words in statements for word in _placeholders(words)]
+        capitals = text.upper()
+        pattern = _TOKEN if "RETURNING" in capitals or "LAST_INSERT_ROWID" in capitals else _TOKEN_OR_CHANGE
+        tokens = [token for token in pattern.finditer(text) if token.lastgroup != "gap"]
+        words = [token[token.lastgroup or 0].upper() for token in tokens]
+        marks = [token.start() for token, word in zip(tokens, words, strict=True) if word == "?"] if "?" in text else []
+        self.pieces = [text[start + 1 : end] for start, end in pairwise([-1, *marks, len(text)])]
+        """The text around each `?`."""
+        statements = list(_statements(words))
+        has_signs = any(sign in text for sign in "?$:@#")
+        self._needs_values = [word for words in statements for word in _placeholders(words)] if has_signs else []
+        self._unsupported = next((word for word in self._needs_values if word != "?"), None)
         self.verbs = [_verb(words) for words in statements]
         """The word that says what each statement does. It is "TO" for ROLLBACK TO, which ends no transaction."""
         self.changes = not _CHANGES.isdisjoint(self.verbs)
         self.controls_transaction = not _CONTROLS.isdisjoint(self.verbs)
         self.inserts = not _INSERTS.isdisjoint(self.verbs)
-        self.pragmas = [pair for words in statements if (pair := _assignment(words))]
+        self.pragmas = [pair for words in statements if words[0] == "PRAGMA" and (pair := _assignment(words))]
         """The name and the value of each PRAGMA that has one, in capitals."""
         self.writes = not _WRITES.isdisjoint(self.verbs) or any(name in _STORED_PRAGMAS for name, _ in self.pragmas)
         """Whether the text may change rows, the schema or the database's header."""
@@ -60,18 +74,22 @@ class Sql:
             or (len(statements) == 1 and self.changes and "RETURNING" in statements[0])
         )
 
-    def paste(self, literals: Sequence[str]) -> str:
-        """Returns the text with one literal in the place of each `?`. Raises ValueError unless they match."""
-        if other := next((word for word in self._needs_values if word != "?"), None):
-            raise ValueError(f"the placeholder {other:.40} is not supported: use ? and a sequence of parameters")
+    def paste(self, literals: Sequence[str | int]) -> str:
+        """Returns the text with one literal or integer in the place of each `?`. Raises ValueError unless they match."""
+        if self._unsupported:
+            raise ValueError(f"the placeholder {self._unsupported:.40} is not supported: use ? and a sequence of parameters")
         if not literals and not self._needs_values:
-            return "?".join(self._pieces)
-        if len(literals) != len(self._pieces) - 1:
-            raise ValueError(f"Parameter count mismatch: expected {len(self._pieces) - 1}, got {len(literals)}")
-        parts = [self._pieces[0]]
-        for literal, (before, after) in zip(literals, pairwise(self._pieces), strict=True):
+            return "?".join(self.pieces)
+        if len(literals) != len(self.pieces) - 1:
+            raise ValueError(f"Parameter count mismatch: expected {len(self.pieces) - 1}, got {len(literals)}")
+        return self._template % tuple([it if type(it) is int else _one_value(it) for it in literals])
+
+    @cached_property
+    def _template(self) -> str:
+        parts = [self.pieces[0].replace("%", "%%")]
+        for before, after in pairwise(self.pieces):
             # Blanks are added only where needed, because the text of an expression is the name of its column.
-            parts += [_gap(before[-1:] or "?"), _one_value(literal), _gap(after[:1]), after]
+            parts += [_gap(before[-1:] or "?"), "%s", _gap(after[:1]), after.replace("%", "%%")]
         return "".join(parts)
 
 
@@ -83,13 +101,19 @@ def parse(text: str) -> Sql:
     return _cached(text) if len(text) <= _LONGEST_CACHED else Sql(text)
 
 
+def words_of(text: str) -> list[str]:
+    """Returns all tokens, in capitals."""
+    return [token[0].upper() for token in _TOKEN.finditer(text) if not token["gap"]]
+
+
 def _gap(neighbour: str) -> str:
     return " " if _STICKY.match(neighbour) else ""
 
 
-def _one_value(literal: str) -> str:
+def _one_value(written: Any) -> str:
     """Checks a literal of dqlitepy, which trusts the methods of a value's class."""
-    inside = str.__getitem__(literal, slice(1, -1))
+    literal = str.__str__(written)  # a copy without those methods
+    inside = literal[1:-1]
     if len(literal) > 1 and literal[0] == literal[-1] == "'" and "'" not in inside.replace("''", ""):
         if "\0" in inside:
             # A NUL would end the SQL. Unlike a CAST, a concatenation has no affinity.
@@ -103,7 +127,7 @@ def _one_value(literal: str) -> str:
 def _statements(words: list[str]) -> Iterator[list[str]]:
     statement: list[str] = []
     for word in words:
-        if word != ";" or (_TRIGGER.match(" ".join(statement[:7])) and statement[-2:] != [";", "END"]):
+        if word != ";" or (len(statement) > 1 and _TRIGGER.match(" ".join(statement[:7])) and statement[-2:] != [";", "END"]):
             statement.append(word)
         elif statement:
             yield statement
@@ -120,8 +144,6 @@ def _placeholders(words: list[str]) -> list[str]:
 
 
 def _assignment(words: list[str]) -> tuple[str, str] | None:
-    if words[0] != "PRAGMA":
-        return None
     rest = words[3:] if words[2:3] == ["."] else words[1:]
     if len(rest) < 3 or rest[1] not in ("=", "("):
         return None
