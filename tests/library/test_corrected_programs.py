@@ -98,7 +98,13 @@ def test_a_rollback_reports_the_writes_of_the_node_that_it_leaves(dbapi, node, c
         execute(insert(9))
         with pytest.raises(dbapi.Error, match="stays stored"):
             end()
-    node.exec(insert(9))
+    # A transaction that has already ended leaves nothing to report.
+    with pytest.raises(KeyError), dbapi.connect(node, "test.db") as failed:
+        with pytest.raises(dbapi.Error, match="UNIQUE"):
+            failed.cursor().execute(f"BEGIN; {insert(0)}; COMMIT")
+        failed.cursor().execute("DELETE FROM t WHERE 0")
+        node.exec(insert(9))
+        raise KeyError
     assert stored(node) == [0, 1, 2, 3, 4, 5, 9]
 
 
@@ -148,7 +154,7 @@ def test_a_waiting_write_outlasts_a_rollback_and_precedes_the_next_transaction(n
 def test_a_session_offers_its_lock_after_a_duplicate(node, engine):
     """It waits for the leader, but uses next to no processor time."""
     sessions = {}
-    for name in ("writes", "has read", "commits"):
+    for name in ("writes", "has read", "commits", "rolls back"):
         node.open_db(name)
         node.exec("CREATE TABLE t (a UNIQUE); INSERT INTO t VALUES (1)")
         sessions[name] = orm.Session(sa.create_engine(f"corrected:///{name}"))
@@ -157,8 +163,12 @@ def test_a_session_offers_its_lock_after_a_duplicate(node, engine):
             session.execute(sa.text(insert(1)))
     sessions["has read"].execute(sa.text("SELECT * FROM t")).all()
     with ThreadPoolExecutor(3) as pool:
-        cursors = [corrected().dbapi.connect(node, name).cursor() for name in sessions]
-        list(pool.map(lambda cursor: cursor.execute(insert(2)), cursors))
+        cursors = [corrected().dbapi.connect(node, name).cursor() for name in list(sessions)[:3]]
+        node.open_db("rolls back")
+        writes = pool.map(lambda cursor: cursor.execute(insert(2)), cursors)
+        node.exec(insert(2))
+        list(writes)
+    sessions["rolls back"].rollback()
     sessions["writes"].execute(sa.text(insert(3)))
     sessions["writes"].rollback()
     with pytest.raises(sa.exc.DBAPIError, match="may be outdated"):

@@ -126,7 +126,7 @@ class Connection:
 
     def _roll_back_all(self) -> None:
         with self._lock:
-            begun_at = self._begun_at if self._target() is self._session else 0
+            begun_at = self._begun_at if self._has_failed or self._session.is_inside() else 0
             self._roll_back()
             self._begun_at = 0
             self._check_nothing_stays(begun_at)
@@ -259,7 +259,8 @@ class Connection:
 
     def _begin_implicitly(self) -> None:
         self.cursor().execute("BEGIN IMMEDIATE")
-        self._is_implicit, self._foreign_keys = True, None
+        # Uncorrected dqlitepy has no such transaction, so the program cannot expect the Node to join it.
+        self._is_implicit, self._foreign_keys, self._begun_at = True, None, 0
 
     def _publish_after_failure(self, sql: Sql) -> None:
         if foreign_keys(sql):
