@@ -6,9 +6,11 @@ from functools import partial
 
 import pytest
 from support import free_address
+from support.metrics import metric_values
 from support.seeds import chosen_seed
 
 import libdqlitepy as db
+from libdqlitepy._library import Handle, check, lib
 
 
 def in_snapshot(connection):
@@ -58,13 +60,30 @@ def sessions(keys):
         return {it.id for it in client.sessions().sessions if it.database == "app.db"}
 
 
+def connects(connection):
+    """Reads, and returns the number of connections that this has opened."""
+    before = sum(metric_values(db.metrics(), "connections_total"))
+    connection.execute("SELECT * FROM t").fetchall()
+    return sum(metric_values(db.metrics(), "connections_total")) - before
+
+
 def test_repeated_opens_share_a_connection_of_the_node(keys):
-    seen = set()
+    seen, opened = set(), 0
     for _ in range(20):
         with closing(db.open("app.db", **keys)) as connection:
-            connection.execute("SELECT * FROM t").fetchall()
+            opened += connects(connection)
             seen |= sessions(keys)
-    assert len(seen) < 10  # a stalled machine may let some expire
+    assert opened < 10  # a stalled machine may let some expire
+    assert len(seen) >= 20  # so that an operator cannot end the next user by an old id
+
+
+def test_a_connection_with_an_idle_lock_timeout_is_not_passed_on(keys):
+    for _ in range(3):
+        with closing(db.open("app.db", **keys)) as last:
+            check(lib.dqlitepy_session_set_idle_lock_timeout(Handle(last._session), 1))
+            assert connects(last)
+        with closing(db.open("app.db", **keys)) as connection:
+            assert connects(connection)
 
 
 def test_a_session_finds_nothing_of_the_last_one(keys):

@@ -13,6 +13,8 @@ pub(in crate::db) struct Template {
     /// Whether the session has state that no other one can get.
     pub(in crate::db) has_objects: bool,
     busy: Busy,
+    /// The session may get its spare's connection, whose OPEN must then have had this limit.
+    idle_lock_ms: u32,
     pragmas: Vec<(String, String)>,
     column_info: bool,
     fence: Option<Fence>,
@@ -27,6 +29,7 @@ impl Template {
         Self {
             has_objects: session.state.has_objects(),
             busy: session.settings.busy,
+            idle_lock_ms: session.target.idle_lock_ms,
             pragmas: session.state.pragmas.clone(),
             column_info: session.settings.column_info,
             fence: session.settings.fence.clone(),
@@ -41,6 +44,7 @@ impl Template {
     pub(in crate::db) fn describes(&self, session: &Session) -> bool {
         self.has_objects == session.state.has_objects()
             && self.busy.limit() == session.settings.busy.limit()
+            && self.idle_lock_ms == session.target.idle_lock_ms
             && self.pragmas == session.state.pragmas
             && self.column_info == session.settings.column_info
             && self.fence == session.settings.fence
@@ -52,6 +56,7 @@ impl Template {
     /// Gives the settings to a session that has not connected yet. Returns true if they include a busy timeout.
     pub(in crate::db) fn apply(&self, spare: &mut Session) -> bool {
         spare.settings.busy = self.busy;
+        spare.target.idle_lock_ms = self.idle_lock_ms;
         spare.state.pragmas.clone_from(&self.pragmas);
         spare.settings.column_info = self.column_info;
         spare.settings.fence.clone_from(&self.fence);
