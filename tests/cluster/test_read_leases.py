@@ -187,7 +187,7 @@ def test_detours_neither_take_other_clients_places_nor_change_a_result(distant):
     call_in(four.net.name(near.number), on_the_host)
 
 
-def test_a_leader_in_another_time_zone_answers_no_reads(distant, monkeypatch):
+def test_a_leader_in_another_time_zone_answers_reads_in_the_readers_zone(distant, monkeypatch):
     four = distant(4, options={**SLOW_TIMERS, "voters": 3})
     monkeypatch.setenv("TZ", "EAST-11")
     four[1].start()
@@ -198,11 +198,7 @@ def test_a_leader_in_another_time_zone_answers_no_reads(distant, monkeypatch):
     four.net.shape(2, 3, rtt=80)
     with reads_beside_writer(leader, None):
         for _ in range(60):
-            redirected = near.metric("redirected_reads_total")
-            rows = near.query("SELECT * FROM clock")
-            # On a busy machine the copy may refuse a read.
-            assert rows == [{"time": "00:00:00"}] or near.metric("redirected_reads_total") > redirected
-    assert near.metric("detoured_reads_total") == 0
+            assert near.query("SELECT * FROM clock") == [{"time": "00:00:00"}]
 
 
 def test_a_distant_leader_answers_no_reads_while_commits_are_pending(distant):

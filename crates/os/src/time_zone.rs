@@ -7,19 +7,27 @@ use dqlitepy_core::wire::zone;
 use crate::fork::{self, Inherited};
 use crate::sys::utc_offset;
 
-static KNOWN: Inherited<Arc<[u8]>> = Inherited::new();
+/// The zones that this process has had.
+static KNOWN: Inherited<Arc<[&'static [u8]]>> = Inherited::new();
 
-/// Returns the zone in the format of `wire::zone`. Encodes it again only after the program has switched to another one.
-pub fn encoded() -> Arc<[u8]> {
+/// Returns the present zone in the format of `wire::zone`. Each zone is encoded once, and never freed.
+pub fn encoded() -> &'static [u8] {
     // A forked child would inherit the C library's lock of the zone, and wait for it forever.
     fork::delay_forks(|| {
-        let known = KNOWN.get().filter(|it| zone::resembles(it, utc_offset));
-        known.unwrap_or_else(|| {
-            let zone = Arc::<[u8]>::from(zone::encode(utc_offset));
-            KNOWN.set(Some(Arc::clone(&zone)));
+        let known = KNOWN.get().unwrap_or_default();
+        let found = known.iter().copied().find(|it| zone::resembles(it, utc_offset));
+        found.unwrap_or_else(|| {
+            let zone = &*zone::encode(utc_offset).leak();
+            KNOWN.set(Some(known.iter().copied().chain([zone]).collect()));
             zone
         })
     })
+}
+
+/// Returns true if `encoded` may have returned another zone than the present one.
+pub fn has_switched() -> bool {
+    let present = encoded();
+    KNOWN.get().is_some_and(|known| known.iter().any(|it| *it != present))
 }
 
 /// Returns the offsets in January and July under the zone's latest rules, such as `UTC+01:00/+02:00`.
@@ -28,7 +36,7 @@ pub fn summary() -> String {
     const JULY_2037: i64 = 2_131_228_800;
     let zone = encoded();
     let [january, july] = [JANUARY_2037, JULY_2037].map(|time| {
-        let minutes = zone::offset(&zone, time) / 60;
+        let minutes = zone::offset(zone, time) / 60;
         let sign = if minutes < 0 { '-' } else { '+' };
         format!("{sign}{:02}:{:02}", minutes.abs() / 60, minutes.abs() % 60)
     });

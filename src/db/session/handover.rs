@@ -3,8 +3,10 @@
 use std::mem;
 use std::sync::Arc;
 
-use super::Session;
+use dqlitepy_os::time_zone;
+
 use super::connection::{Connection, Role};
+use super::{Session, Target};
 use crate::client::WakeSlot;
 use crate::statements::restriction::Restriction;
 
@@ -20,8 +22,7 @@ pub(in crate::db) struct Connections {
 impl Session {
     /// Returns None if the session has state that a reset cannot end at once.
     pub(in crate::db) fn give_up_connections(&mut self) -> Option<Connections> {
-        let is_restricted = self.settings.restriction != Restriction::Unrestricted;
-        if is_restricted || self.in_transaction() || self.is_tainted() || self.has_undecided_write() {
+        if !self.opens_like_new_session() || self.in_transaction() || self.is_tainted() || self.has_undecided_write() {
             return None;
         }
         self.leader.reset(false);
@@ -38,8 +39,24 @@ impl Session {
         })
     }
 
+    /// Returns true if this session's OPEN sets nothing that a new session's would not. No reset undoes those settings.
+    fn opens_like_new_session(&self) -> bool {
+        // Only a session with the same connector and database gets the connections. A further field must be considered here.
+        let Target {
+            connector: _,
+            database: _,
+            wake: _,
+            idle_lock_ms,
+        } = &self.target;
+        *idle_lock_ms == 0 && self.settings.restriction == Restriction::Unrestricted
+    }
+
     /// Takes over the connections of a closed session. This session must never have connected.
     pub(in crate::db) fn adopt_connections(&mut self, found: Connections) {
+        // Their OPEN has sent the zone of that time.
+        if time_zone::has_switched() {
+            return;
+        }
         (self.leader, self.copy.connection) = (found.leader, found.copy);
         self.wake().exchange_watched(&found.wake);
         let finder = Arc::new(self.connector().for_call(self.wake()));

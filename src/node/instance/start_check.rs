@@ -82,8 +82,14 @@ impl StartCheck {
                 // While an authority is being replaced, it suffices that the members have one in common.
                 must_agree: false,
             });
+        // A client without a node gets the leader's local time.
+        let zone = SharedSetting {
+            key: "time_zone".to_owned(),
+            value: dqlitepy_os::time_zone::summary(),
+            must_agree: false,
+        };
         Setup {
-            settings: self.settings.iter().cloned().chain(pools).collect(),
+            settings: self.settings.iter().cloned().chain(pools).chain([zone]).collect(),
             is_volatile: self.is_volatile,
             is_listed_elsewhere: false,
             voters: self.voters,

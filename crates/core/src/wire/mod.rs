@@ -59,7 +59,7 @@ pub use release::{Compatibility, Release};
 pub use request::{When, encode_empty, encode_failure, encode_metrics, encode_more};
 pub use response::{Response, Role, Update, Writer};
 pub use rows::{End, Rows};
-pub use sessions::{Follower, Process, SESSION_ENDED, SessionInfo, State, host_mark};
+pub use sessions::{Follower, Process, SESSION_ENDED, SessionInfo, State, has_host_mark, host_mark};
 pub use setup::{Setup, SharedSetting};
 pub use statements::{StatementLine, Subject, Totals};
 pub use store::StoreReport;

@@ -98,6 +98,11 @@ pub fn host_mark(address: &[u8]) -> [u8; 11] {
     std::array::from_fn(|digit| b'!' + ((hash >> (3 * digit)) & 7) as u8)
 }
 
+/// Returns true if an announcement ends with any `host_mark`.
+pub fn has_host_mark(announcement: &[u8]) -> bool {
+    matches!(announcement, [.., b'!'..=b'('])
+}
+
 /// A snapshot of the state of one client connection (session).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SessionInfo {

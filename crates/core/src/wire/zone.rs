@@ -3,6 +3,8 @@
 //! A zone is a list of words, one for each offset from UTC. The low half has the time from which the offset applies, in seconds
 //! since 1970, and the high half has the offset in seconds.
 
+use super::cursor::{finish, put_blob};
+
 /// SQLite maps the years before 1970 and after 2037 to others, so it asks for no later time.
 const LAST_TIME: u32 = 2_147_385_600;
 const DAY: u32 = 86_400;
@@ -11,7 +13,7 @@ const STEP: u32 = 3 * DAY;
 /// Two and a half years, so that the samples alternate between winter and summer.
 const BETWEEN_SAMPLES: usize = 913 * DAY as usize;
 /// The most bytes of a zone. Real ones need less than half. It must match GLUE_ZONE_SIZE.
-pub(super) const LONGEST: usize = 4096;
+const LONGEST: usize = 4096;
 
 /// Encodes the zone whose offsets `offset_at` returns. That takes about 10,000 calls.
 pub fn encode(offset_at: impl Fn(u32) -> i32) -> Vec<u8> {
@@ -36,6 +38,12 @@ pub fn encode(offset_at: impl Fn(u32) -> i32) -> Vec<u8> {
     }
     zone.truncate(LONGEST);
     zone
+}
+
+/// Adds `zone` to the OPEN request that fills `out` from the offset `start`.
+pub fn append(zone: &[u8], start: usize, out: &mut Vec<u8>) {
+    put_blob(zone, out);
+    finish(start, out);
 }
 
 /// Returns true if `zone` has the offsets of `offset_at` at a few dozen times. That notices a switch to another zone cheaply.

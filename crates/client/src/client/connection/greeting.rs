@@ -2,9 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use dqlitepy_os::time_zone;
+
 use super::cluster_id::Identity;
 use super::{Broken, Conn, garbled};
-use crate::wire::{HEADER_LEN, Profile, Request, Response, Setup, When};
+use crate::wire::{HEADER_LEN, Profile, Request, Response, Setup, When, has_host_mark, zone};
 
 const NOT_LEADER: u64 = 10250;
 
@@ -35,7 +37,8 @@ impl Conn {
     pub(crate) fn greet_and_open(&mut self, open: &Request<'_>, deadline: Instant) -> Result<(), Broken> {
         let requests = [Request::Leader, Request::Cluster { format: 1 }, *open];
         self.queue_marked(Profile::encode_request)?;
-        requests[1..].iter().try_for_each(|it| self.queue(it, When::Always))?;
+        self.queue(&requests[1], When::Always)?;
+        self.queue_open(open)?;
         self.flush(Request::Leader.name(), deadline)?;
         for request in requests {
             let (header, body) = self.receive(deadline)?;
@@ -74,11 +77,24 @@ impl Conn {
     /// Calls OPEN. Both sides number the requests after it from 1.
     pub fn open(&mut self, request: &Request<'_>, deadline: Instant) -> Result<Response<'_>, Broken> {
         if !self.was_sent_early(request) {
-            self.send(request, deadline)?;
+            self.queue_open(request)?;
+            if !self.took_shortcut() {
+                self.flush(request.name(), deadline)?;
+            }
             self.requests_sent = 0;
         }
         self.early.clear();
         self.answer(request.name(), deadline)
+    }
+
+    /// A client that names a node on its host adds its time zone, because it reads there but writes on the leader's host.
+    fn queue_open(&mut self, open: &Request<'_>) -> Result<(), Broken> {
+        let start = self.out.len();
+        self.queue(open, When::Always)?;
+        if matches!(open, Request::Open { vfs, .. } if has_host_mark(vfs)) {
+            zone::append(time_zone::encoded(), start, &mut self.out);
+        }
+        Ok(())
     }
 
     fn queue_marked(&mut self, encode: impl FnOnce(&mut Vec<u8>)) -> Result<(), Broken> {
