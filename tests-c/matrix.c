@@ -125,6 +125,7 @@ static const struct callee {
 	CALLEE(version_string, "t"),
 	CALLEE(set_log_callback, "iLx"),
 	CALLEE(remove_log_callback, "iu"),
+	CALLEE(print_warnings, "ii"),
 	CALLEE(set_default_timeout, "iiu"),
 	CALLEE(metrics, "iiT"),
 	CALLEE(node_metrics, "iniT"),
