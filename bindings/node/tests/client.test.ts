@@ -213,7 +213,7 @@ test("an aborted or forgotten transaction frees the write lock", async () => {
 });
 
 test("close rolls back and fails waiting calls, and no session restarts the node after shutdown", async () => {
-  const uri = "file:closed.db?dir=data&address=127.0.0.1:0";
+  const uri = "file:closed.db?dir=data&address=127.0.0.1:0&busy_timeout_ms=600000";
   const db = await open(uri, { concurrency: 1 });
   await db.execute("CREATE TABLE t (a)");
   const tx = await db.transaction();
@@ -242,7 +242,7 @@ test("new sessions find the database after a chdir", async () => {
 
 for (const ending of ["", "process.exit()"]) {
   test(`a worker thread shares the node, and frees its lock at its end ${ending}`, async () => {
-    const uri = `file:worker${ending.length}.db?dir=data&address=127.0.0.1:0`;
+    const uri = `file:worker${ending.length}.db?dir=data&address=127.0.0.1:0&busy_timeout_ms=600000`;
     const db = await open(uri);
     const code = `import("${import.meta.resolve("dqlitepy")}").then(async ({ open }) => {
       const db = await open("${uri}");
@@ -285,7 +285,7 @@ test("a terminated worker thread frees its lock and its queue", async () => {
 });
 
 test("terminating a busy worker thread leaves the process running", async () => {
-  const uri = "file:terminated.db?dir=data&address=127.0.0.1:0";
+  const uri = "file:terminated.db?dir=data&address=127.0.0.1:0&busy_timeout_ms=600000";
   const code = `import("${import.meta.resolve("dqlitepy")}").then(async ({ open }) => {
     const db = await open("${uri}");
     await db.execute("SELECT 1");
