@@ -3335,6 +3335,25 @@ int dqlitepy_node_exec_batch(dqlitepy_handle handle,
                              int64_t *rows_affected_out);
 
 /**
+ * Like dqlitepy_node_exec_batch, on a session. It runs as dqlitepy_statement_exec_batch, so it needs no open transaction.
+ *
+ * @param session the session
+ * @param sql NUL-terminated UTF-8: one statement that writes
+ * @param values `sets` times `columns` values, set by set. They are read only during the call. Without values, nothing runs
+ * @param columns the number of the statement's parameters
+ * @param sets the number of sets
+ * @param rows_affected_out receives the number of changed rows of all sets, 0 on failure; may be NULL
+ * @note Blocks as dqlitepy_session_exec.
+ * @return as dqlitepy_statement_exec_batch
+ */
+int dqlitepy_session_exec_batch(dqlitepy_handle session,
+                                const char *sql,
+                                const dqlitepy_value *values,
+                                uint64_t columns,
+                                uint64_t sets,
+                                int64_t *rows_affected_out);
+
+/**
  * Like dqlitepy_node_query, with a pickle in place of JSON. Python's `pickle.loads` makes the same list of dictionaries of it as
  * `json.loads` makes of that JSON, in less time. The pickle has protocol 3, and calls only `str`.
  *

@@ -281,6 +281,7 @@ int dqlitepy_node_set_read_mode(dqlitepy_handle handle, int mode, unsigned int m
 int dqlitepy_node_set_replay(dqlitepy_handle handle, uint64_t max_bytes);
 int dqlitepy_node_query_exact(dqlitepy_handle handle, const char *sql, char **json_out);
 int dqlitepy_node_exec_batch(dqlitepy_handle handle, const char *sql, const dqlitepy_value *values, uint64_t columns, uint64_t sets, int64_t *rows_affected_out);
+int dqlitepy_session_exec_batch(dqlitepy_handle session, const char *sql, const dqlitepy_value *values, uint64_t columns, uint64_t sets, int64_t *rows_affected_out);
 int dqlitepy_node_query_pickle(dqlitepy_handle handle, const char *sql, char **pickle_out, uint64_t *size_out);
 int dqlitepy_session_query_pickle(dqlitepy_handle session, const char *sql, char **pickle_out, uint64_t *size_out);
 int dqlitepy_node_state(dqlitepy_handle handle, char **json_out);

@@ -152,6 +152,7 @@ static const struct callee {
 	CALLEE(node_query, "insT"),
 	CALLEE(node_query_exact, "insT"),
 	CALLEE(node_exec_batch, "insvC1o"),
+	CALLEE(session_exec_batch, "iesvC1o"),
 	CALLEE(node_query_pickle, "insTo"),
 	CALLEE(session_query_pickle, "iesTo"),
 	CALLEE(json_quote_integers, "iNT"),

@@ -5,6 +5,7 @@ use std::ffi::{c_char, c_int};
 use crate::db::{Next, SharedSession, may_change, without_rows};
 use crate::error::{Error, Kind, Result};
 use crate::ffi::guard::{guard_on, with};
+use crate::ffi::queue::text_and_values;
 use crate::ffi::{alloc, args, dqlitepy_handle, dqlitepy_value, object};
 use crate::memory;
 use crate::node::Node;
@@ -47,6 +48,40 @@ pub unsafe extern "C" fn dqlitepy_node_exec_batch(
         let values = memory::collect(values.iter().zip((1..=width).cycle()).map(read), "values")?;
         let sets = memory::collect(values.chunks(width as usize).map(Ok), "sets of values")?;
         args::set(out, object::<Node>(handle)?.exec_batch(sql, &sets)?);
+        Ok(())
+    })
+}
+
+/// Like dqlitepy_node_exec_batch, on a session. It runs as dqlitepy_statement_exec_batch, so it needs no open transaction.
+///
+/// @param session the session
+/// @param sql NUL-terminated UTF-8: one statement that writes
+/// @param values `sets` times `columns` values, set by set. They are read only during the call. Without values, nothing runs
+/// @param columns the number of the statement's parameters
+/// @param sets the number of sets
+/// @param rows_affected_out receives the number of changed rows of all sets, 0 on failure; may be NULL
+/// @note Blocks as dqlitepy_session_exec.
+/// @return as dqlitepy_statement_exec_batch
+///
+/// # Safety
+/// As for dqlitepy_node_exec_batch.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_session_exec_batch(
+    session: dqlitepy_handle,
+    sql: *const c_char,
+    values: *const dqlitepy_value,
+    columns: u64,
+    sets: u64,
+    rows_affected_out: *mut i64,
+) -> c_int {
+    // SAFETY: the caller's promise.
+    let out = unsafe { args::optional_out(rows_affected_out) };
+    guard_on(session, || {
+        let session = object::<SharedSession>(session)?;
+        // SAFETY: the caller's promise.
+        if let (_, Some(bound)) = unsafe { text_and_values(&session, sql, -1, values, columns, sets) }? {
+            args::set(out, bound.exec_batch()?);
+        }
         Ok(())
     })
 }

@@ -3,20 +3,17 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import lru_cache
+from itertools import accumulate, chain, repeat
 from typing import Any
 
 from libdqlitepy_corrections.sql import Sql, words_of
 
 DECLARATIONS = """
-typedef struct { int type; int64_t integer; double real; const char *data; uint64_t size; } dqlitepy_value;
+typedef struct { int type; int64_t integer; double real; uintptr_t data; uint64_t size; } dqlitepy_value;
 int dqlitepy_node_exec_batch(dqlitepy_handle, const char *, const dqlitepy_value *, uint64_t, uint64_t, int64_t *);
-int dqlitepy_session_prepare(dqlitepy_handle, const char *, int64_t, dqlitepy_handle *, uint64_t *);
-int dqlitepy_statement_bind_values(dqlitepy_handle, const dqlitepy_value *, uint64_t);
-int dqlitepy_statement_add_batch(dqlitepy_handle);
-int dqlitepy_statement_exec_batch(dqlitepy_handle, int64_t *);
-int dqlitepy_statement_finalize(dqlitepy_handle);
+int dqlitepy_session_exec_batch(dqlitepy_handle, const char *, const dqlitepy_value *, uint64_t, uint64_t, int64_t *);
 """
 FEWEST_ROWS = 8
 """Fewer rows are faster one by one."""
@@ -27,7 +24,8 @@ _MOST_BYTES = 32 << 20
 # From dqlitepy.h.
 _INTEGER, _TEXT, _BLOB, _NULL = 1, 3, 4, 5
 _NONE = type(None)
-_PLAIN_TYPES = frozenset((int, bool, float, str, bytes, _NONE))
+_TYPES = {int: _INTEGER, bool: _INTEGER, str: _TEXT, bytes: _BLOB, _NONE: _NULL}
+_PLAIN_TYPES = {*_TYPES, float}
 # After ORDER BY and GROUP BY a literal names a column. The functions would see a failed batch.
 _DISTURBING = frozenset(("BY", "LAST_INSERT_ROWID", "CHANGES", "TOTAL_CHANGES"))
 # A parameter after these words is an operand, or else a syntax error.
@@ -39,49 +37,29 @@ class Batch:
 
     def __init__(self, text: str, columns: list[Sequence[Any]], ffi: Any) -> None:
         self.text, self._ffi, self._width, self._rows = text, ffi, len(columns), len(columns[0])
-        self._values = ffi.new("dqlitepy_value[]", self._width * self._rows)
         self._contents: list[Any] = []
         """Owns the bytes to which the values point."""
-        places = list(self._values)
-        for at, column in enumerate(columns):
-            self._fill(places[at :: self._width], column)
+        rows = zip(*map(self._fields, columns), strict=True)
+        self._values = ffi.new("dqlitepy_value[]", list(chain.from_iterable(rows)))
 
-    def run(self, send: Callable[[], int], rowid: Callable[[], int]) -> tuple[int, int]:
-        """Returns the last rowid or 0, and the number of changed rows. The library reports only that number."""
-        before, count = rowid(), send()
-        return after if count and (after := rowid()) != before else 0, count
+    def run(self, function: Any, handle: int, check: Callable[[int], None], rowid: Callable[[], int]) -> tuple[int, int]:
+        """Returns the last rowid or 0, and the number of changed rows. The library's `function` reports only that number."""
+        before, count = rowid(), self._ffi.new("int64_t *")
+        check(function(handle, self.text.encode(), self._values, self._width, self._rows, count))
+        return after if count[0] and (after := rowid()) != before else 0, count[0]
 
-    def send_to_session(self, lib: Any, session: int, check: Callable[[int], None]) -> int:
-        ffi, values, width = self._ffi, self._values, self._width
-        handle, count = ffi.new("dqlitepy_handle *"), ffi.new("int64_t *")
-        try:
-            check(lib.dqlitepy_session_prepare(session, self.text.encode(), -1, handle, ffi.NULL))
-            statement, bind, add = handle[0], lib.dqlitepy_statement_bind_values, lib.dqlitepy_statement_add_batch
-            for start in range(0, len(values), width):
-                if code := bind(statement, values + start, width) or add(statement):
-                    check(code)
-            check(lib.dqlitepy_statement_exec_batch(statement, count))
-        finally:
-            if handle[0]:
-                lib.dqlitepy_statement_finalize(handle[0])
-        return int(count[0])
-
-    def send_to_node(self, lib: Any, node: int, check: Callable[[int], None]) -> int:
-        count = self._ffi.new("int64_t *")
-        check(lib.dqlitepy_node_exec_batch(node, self.text.encode(), self._values, self._width, self._rows, count))
-        return int(count[0])
-
-    def _fill(self, places: list[Any], column: Sequence[Any]) -> None:
-        from_buffer, keep = self._ffi.from_buffer, self._contents.append
-        for place, value in zip(places, column, strict=True):
-            kind = type(value)
-            if kind is str or kind is bytes:
-                keep(data := value.encode() if kind is str else value)
-                place.type, place.data, place.size = _TEXT if kind is str else _BLOB, from_buffer(data), len(data)
-            elif value is None:
-                place.type = _NULL
-            else:
-                place.type, place.integer = _INTEGER, value
+    def _fields(self, column: Sequence[Any]) -> Iterator[tuple[Any, ...]]:
+        """Returns the fields of a dqlitepy_value for each value. Loops in C are several times as fast as setting each field."""
+        types = list(map(_TYPES.__getitem__, map(type, column)))
+        kinds = set(types)
+        if kinds == {_INTEGER}:
+            return zip(types, column, strict=True)
+        integers = [it if isinstance(it, int) else 0 for it in column] if _INTEGER in kinds else repeat(0)
+        contents = [it.encode() if type(it) is str else it if type(it) is bytes else b"" for it in column]
+        self._contents.append(joined := self._ffi.from_buffer(b"".join(contents)))
+        sizes = list(map(len, contents))
+        addresses = accumulate(sizes, initial=int(self._ffi.cast("uintptr_t", joined)))
+        return zip(types, integers, repeat(0.0), addresses, sizes, strict=False)
 
 
 @lru_cache(200)

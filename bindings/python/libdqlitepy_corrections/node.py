@@ -185,7 +185,7 @@ class NodeTransaction:
         with self._node._lock:
             self._check_database()
             if isinstance(sql, batches.Batch):
-                return sql.run(lambda: self._send(sql), self._rowid)
+                return sql.run(self._node._lib.dqlitepy_node_exec_batch, self._node._handle, self._check_batch, self._rowid)
             changes: tuple[int, int] = self._node.exec(sql)
             return changes
 
@@ -196,15 +196,13 @@ class NodeTransaction:
                 return list(rows[0]), [tuple(row.values()) for row in rows]
             return self._names(sql) if parse(sql).only_reads else [], []
 
-    def _send(self, batch: batches.Batch) -> int:
-        """The first row has run alone, so the state already has this transaction's changes."""
-        node = self._node
+    def _check_batch(self, code: int) -> None:
+        """The first row has run alone, so the state already has this transaction's changes. But an error may end it."""
         try:
-            return batch.send_to_node(node._lib, node._handle, lambda code: self._state.check(node, code, "dqlitepy_node_exec"))
-        except Exception as error:
-            if getattr(error, "code", 0) >= _SQL_ERRORS:
-                _ask(node)
-            raise
+            self._state.check(self._node, code, "dqlitepy_node_exec")
+        finally:
+            if code >= _SQL_ERRORS:
+                _ask(self._node)
 
     def _rowid(self) -> int:
         return int(results.query_of_node(self._node, "SELECT last_insert_rowid() AS id")[0]["id"])
@@ -275,7 +273,7 @@ def correct(node_class: Any) -> None:
     def noting_query(node: Any, sql: str) -> Any:
         if node._lock.acquire(blocking=False):
             try:
-                return _follow(query, node, sql)
+                return query(node, sql) if _is_plain_read(node._corrections, sql) else _follow(query, node, sql)
             finally:
                 node._lock.release()
         # The lock's owner may be waiting for a connection's transaction. The library runs a read beside that call.
@@ -289,6 +287,13 @@ def correct(node_class: Any) -> None:
     replaces(open_db)(noting_database)
     replaces(run)(noting_exec)
     replaces(node_class.query)(noting_query)
+
+
+def _is_plain_read(state: State, sql: str) -> bool:
+    """Returns true if `_follow` would have nothing to do. The library refuses a query with further statements."""
+    capitals = sql.upper()
+    is_read = capitals.startswith("SELECT ") and "LAST_INSERT_ROWID" not in capitals
+    return is_read and not (state.transactions or state.settings.values)
 
 
 def _follow(call: Any, node: Any, sql: str) -> Any:

@@ -52,7 +52,7 @@ class Session:
     def exec(self, sql: str | Batch) -> tuple[int, int]:
         """Returns the last rowid and the number of changed rows."""
         if isinstance(sql, Batch):
-            return sql.run(lambda: sql.send_to_session(self._lib, self._connected(), self._check), self._rowid)
+            return sql.run(self._lib.dqlitepy_session_exec_batch, self._connected(), self._check, self._rowid)
         numbers = self._ffi.new("int64_t[2]")
         if code := self._lib.dqlitepy_session_exec(self._connected(), sql.encode(), -1, numbers, numbers + 1):
             self._check(code)

@@ -23,6 +23,7 @@ const NOT_WRAPPED: &[&str] = &[
     "dqlitepy_node_query",
     "dqlitepy_node_query_exact",
     "dqlitepy_node_exec_batch",
+    "dqlitepy_session_exec_batch",
     "dqlitepy_node_query_pickle",
     "dqlitepy_session_query_pickle",
     // dqlitepy_node_set_option does the same.
