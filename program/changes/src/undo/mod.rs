@@ -1,6 +1,7 @@
 //! `dqlitepy undo`: reverts the changes of a period in one transaction, and keeps later writes.
 
 mod apply;
+mod documents;
 mod former;
 mod list;
 mod moves;
@@ -220,6 +221,12 @@ fn write(live: &Live<'_>, request: &mut Request, options: &Undo, path: &str) -> 
     live.session.execute_batch("BEGIN IMMEDIATE")?;
     let mut plan = checked_plan(live, request, options)?;
     let orphans = apply::apply(live, &mut plan, &request.former)?;
+    for documents in &request.documents {
+        // The plan's other tables are not reverted.
+        if !contains(&plan.others, &documents.index) && !contains(&options.stale_indexes, &documents.index) {
+            documents.require_back(live, plan.left.total())?;
+        }
+    }
     request.save(path, &mut plan.ready, &orphans, live.pragma("schema_version")?)?;
     Ok(plan)
 }

@@ -9,6 +9,7 @@ use dqlitepy_base::failure::{Failure, Result, file_failed};
 use dqlitepy_rows::{Change, Encoding, Matching, Schema, Table, Value, schema_text};
 use serde_json::{Value as Json, json};
 
+use super::documents::Documents;
 use super::former::Former;
 use super::list::{self, List};
 use crate::render::json;
@@ -29,6 +30,7 @@ pub(super) struct Request {
     pub(super) schema_version: Option<i64>,
     /// The tables and virtual tables that have changed within the period too, and are not reverted.
     pub(super) others: Vec<String>,
+    pub(super) documents: Vec<Documents>,
     pub(super) former: Former,
 }
 
@@ -88,6 +90,16 @@ impl Request {
                 others.push(name.clone());
             }
         }
+        let mut documents = Vec::new();
+        for pair in unchosen.iter().filter(|pair| !pair.is_redefined()) {
+            if let Some(mut lost) = Documents::of(pair.table) {
+                states.changes(pair, Matching::KeyOrRowid, |change| -> Result<()> {
+                    lost.note(&change);
+                    Ok(())
+                })?;
+                documents.push(lost);
+            }
+        }
         Ok(Self {
             database: database.to_owned(),
             cluster: None,
@@ -95,6 +107,7 @@ impl Request {
             wanted,
             schema_version,
             others,
+            documents,
             former: Former::State(old),
         })
     }
@@ -149,6 +162,7 @@ impl Request {
             wanted,
             schema_version: header["schema_version"].as_i64(),
             others: Vec::new(),
+            documents: Vec::new(),
             former: Former::Saved(header["orphans"].as_array().cloned().unwrap_or_default()),
         })
     }
