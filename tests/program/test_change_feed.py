@@ -13,7 +13,7 @@ import subprocess
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from queue import SimpleQueue
@@ -22,9 +22,12 @@ import pytest
 from changed_rows import SCHEMA, Copy, cluster_rows, events, random_writes
 from stores import fails, ok, sql
 from support import PROGRAM, wait_until
+from support.ancestors import cluster_id
 from support.harness import Cluster
 from support.program import all_vote, run, servers, status
+from support.projects import project
 from support.seeds import chosen_seed
+from support.sharing import Interpreter
 
 pytestmark = pytest.mark.usefixtures("isolated")
 
@@ -158,7 +161,7 @@ def test_a_folder_counts_on_whatever_the_clock_says(node: Cluster, last: int) ->
     assert next_step(node, "state") == last + 1
 
 
-def test_another_cluster_is_an_event(node: Cluster, tmp_path: Path) -> None:
+def test_another_cluster_is_an_event_if_it_is_named(node: Cluster, tmp_path: Path) -> None:
     sql(node, "CREATE TABLE t(k PRIMARY KEY); INSERT INTO t VALUES (1), (2)")
     Path("out").write_text('{"half a line')
     with following(node):
@@ -166,7 +169,27 @@ def test_another_cluster_is_an_event(node: Cluster, tmp_path: Path) -> None:
         assert "uses this folder" in fails("changes", node.list, "app.db", "--state", "state")
     assert len(events(Path("out").read_text().partition("\n")[2])) == 2
     with servers(tmp_path / "second", 1) as second:
-        once = ("changes", second.list, "app.db", "--state", "state", "--once")
-        assert "no database" in fails(*once)
+        once, named = ("app.db", "--state", "state", "--once"), f"{second.list},cluster_id={cluster_id(second[1].dir)}"
+        assert "no database" in fails("changes", named, *once)
         sql(second, "CREATE TABLE t(k PRIMARY KEY); INSERT INTO t VALUES (1)")
-        assert [event["op"] for event in events(ok(*once))] == ["begin", "cluster", "delete", "commit"]
+        assert f"run this command once with {named} as its cluster" in fails("changes", second.list, *once)
+        assert [event["op"] for event in events(ok("changes", named, *once))] == ["begin", "cluster", "delete", "commit"]
+        assert ok("changes", second.list, *once) == ""
+
+
+@pytest.mark.long
+def test_a_running_feed_follows_a_restore_but_no_other_project(tmp_path: Path, address: str) -> None:
+    command = [str(PROGRAM), "changes", address, "app.db", "--initial", "--interval-ms", "10"]
+    with open("out", "wb") as out, open("log", "wb") as log, ExitStack() as stack:
+        with project(tmp_path / "shop", address):
+            stack.callback(stack.enter_context(subprocess.Popen(command, stdout=out, stderr=log)).kill)
+            wait_until(lambda: "commit" in Path("out").read_text(), 30, "the first step")
+            ok("backup", address, "./store")
+        with project(tmp_path / "blog", address):
+            wait_until(lambda: "neither recovered nor restored" in Path("log").read_text(), 30, "the refusal")
+        with closing(Interpreter()) as empty:
+            empty(f"c = db.open('app.db', dir='new', address={address!r})")
+            ok("restore", address, "./store", "--yes")
+            wait_until(lambda: Path("out").read_text().count("commit") == 2, 30, "the restored cluster")
+    assert [event["op"] for event in events(Path("out").read_text())][-3:] == ["begin", "cluster", "commit"]
+    assert "blog" not in Path("out").read_text()

@@ -35,6 +35,11 @@ pub fn with_addresses(list: &str, addresses: &[&str]) -> String {
     [addresses, &ids].concat().join(",")
 }
 
+/// Returns true if a pin or a data directory's id says which cluster the list means.
+pub fn names_cluster(list: &str) -> bool {
+    directory_id(list).is_some() || entries(list).any(|entry| entry.starts_with("cluster_id="))
+}
+
 /// Returns the cluster id of the data directory from which the list was made.
 pub fn directory_id(list: &str) -> Option<&str> {
     entries(list).find_map(|entry| Some(entry.strip_prefix("member=")?.split_once('@')?.1))

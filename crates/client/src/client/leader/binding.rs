@@ -1,11 +1,17 @@
-//! Passes the cluster that one connector has used on to another, for pools, forked processes and consumers that restart.
+//! Binds a connector to a cluster whose leader it has not met, for pools, forked processes and consumers that restart.
 //!
 //! Unlike a pin, such a binding admits the clusters that `ancestry` admits.
+
+use std::sync::atomic::Ordering;
 
 use crate::client::connection::cluster_id::ClusterId;
 use crate::client::leader::connector::Connector;
 use crate::client::leader::expected::Expected;
+use crate::client::leader::introduction::Introduction;
 use crate::error::{Error, Result};
+
+/// The prefix of the optional entry in a client's address list that binds the client from the start.
+pub(super) const USED: &str = "used=";
 
 impl Connector {
     /// Returns the cluster with which the connector stays. None before its first use, and if a node or a directory decides.
@@ -23,6 +29,33 @@ impl Connector {
         }
         *self.dialer().contacts.inherited.lock() = Some(id);
         Ok(())
+    }
+
+    /// Says whether the connector has to stay with its last cluster, as it does once a session has used it. False lets the next
+    /// search accept another one. That is for an owner that keeps the connector beyond its connections.
+    pub fn set_bound(&self, is_bound: bool) {
+        let contacts = self.dialer().contacts;
+        contacts.is_bound.store(is_bound, Ordering::Relaxed);
+        contacts.inherited.lock().take_if(|_| !is_bound);
+    }
+
+    /// Binds a connector that reads from the host's `node`, and may never look for the leader.
+    pub(super) fn note_reads_at(&self, node: &Introduction) {
+        if self.has_only_addresses() && !node.is_empty() && node.cluster_id().is_some() {
+            *self.dialer().contacts.inherited.lock() = node.cluster_id();
+        }
+    }
+
+    /// Applies the `used=` entry of an address list.
+    pub(super) fn bound_by(self, csv: &str) -> Result<Self> {
+        let mut ids = csv.split(',').filter_map(|entry| entry.trim().strip_prefix(USED));
+        if let Some(id) = ids.next() {
+            self.set_used_cluster(ClusterId::parse(id)?)?;
+        }
+        match ids.next() {
+            Some(_) => Err(Error::invalid(format!("the address list {csv:?} has {USED} twice"))),
+            None => Ok(self),
+        }
     }
 
     fn has_only_addresses(&self) -> bool {

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use crate::client::connection::cluster_id::{ClusterId, Identity};
 use crate::client::connection::queries::Member;
 use crate::client::connection::stall::is_stalled;
+use crate::client::leader::binding::USED;
 use crate::client::leader::dialer::Dialer;
 use crate::client::leader::expected::{Expected, FIRST, LoneLock, Membership, OTHER_CLUSTER};
 use crate::client::leader::introduction::Introduction;
@@ -42,7 +43,7 @@ pub(super) fn parse_list(csv: &str) -> Result<(Vec<Address>, Option<ClusterId>, 
         } else if entry.trim() == FIRST {
             keeps_first = true;
             false
-        } else if entry.trim() == FOR_RESTORE {
+        } else if entry.trim() == FOR_RESTORE || entry.trim().starts_with(USED) {
             false
         } else if let Some(found) = LoneLock::parse(entry) {
             lock = Some(found);

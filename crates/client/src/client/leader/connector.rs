@@ -2,7 +2,6 @@
 //! that of go-dqlite's connector, with an overall deadline and an error that lists each node's failure.
 
 use std::collections::VecDeque;
-use std::sync::atomic::Ordering;
 use std::sync::mpsc::{self, Sender};
 use std::sync::{Arc, Weak};
 use std::thread::ThreadId;
@@ -74,7 +73,7 @@ impl Connector {
         let (addresses, pinned, expected) = parse_list(csv)?;
         let mut connector = Self::new(None, addresses).pinned(pinned).expecting(expected);
         connector.is_for_restore = csv.split(',').any(|entry| entry.trim() == FOR_RESTORE);
-        Ok(connector)
+        connector.bound_by(csv)
     }
 
     /// Returns true if the list has the entry `purpose=restore`.
@@ -100,12 +99,6 @@ impl Connector {
             expected,
         ));
         self
-    }
-
-    /// Says whether the connector has to stay with its last cluster, as it does once a session has used it. False lets the next
-    /// search accept another one. That is for an owner that keeps the connector beyond its connections.
-    pub fn set_bound(&self, is_bound: bool) {
-        self.dialer.contacts.is_bound.store(is_bound, Ordering::Relaxed);
     }
 
     /// Creates a connector that counts its work in `metrics`.
@@ -350,6 +343,7 @@ impl Connector {
             .local
             .as_ref()
             .and_then(|it| it.cluster_id().zip(introduction.cluster_id()));
+        let ids = ids.or_else(|| self.used_cluster().zip(introduction.cluster_id()));
         if self.choice.excludes(&introduction) || ids.is_some_and(|(ours, theirs)| ours != theirs) {
             return unused("belongs to another cluster");
         }
@@ -361,6 +355,7 @@ impl Connector {
             *self.remembered.lock() = introduction.leader;
             return unused("leads");
         }
+        self.note_reads_at(&introduction);
         conn.has_fallback = true;
         Ok(conn)
     }
