@@ -81,7 +81,7 @@ def test_an_engine_without_idle_connections_follows_only_a_restore(sa, tmp_path,
 @pytest.mark.parametrize("is_bound", [False, True])
 def test_reads_from_a_local_node_bind_and_are_bound(tmp_path, is_bound):
     with servers(tmp_path, 3) as cluster:
-        sql(cluster, "CREATE TABLE t(a)")
+        sql(cluster, "CREATE TABLE t(a); INSERT INTO t VALUES (1); DELETE FROM t")
         follower = next(it for it in cluster.nodes if it.address != status(cluster)["leader"])
         with closing(libdqlitepy.open("app.db", cluster=cluster.list, local_node=follower.address, autocommit=True)) as reader:
             if is_bound:
