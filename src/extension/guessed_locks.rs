@@ -2,7 +2,10 @@
 //!
 //! The leader passes such a lock on to a waiting writer. The locks are kept apart from their connections, which may be in use,
 //! because this process releases one itself if the reader's own thread writes with another connection.
+//!
+//! A lock's session stays here until the transaction writes or ends, because the node keeps the reader's version for that session.
 
+use std::sync::Arc;
 use std::thread::{self, ThreadId};
 
 use parking_lot::Mutex;
@@ -20,7 +23,8 @@ struct State<Lock> {
 struct Kept<Lock> {
     ticket: u64,
     thread: Option<ThreadId>,
-    lock: Lock,
+    /// Has a mutex of its own, so that only its transaction waits for its release.
+    lock: Arc<Mutex<Option<Lock>>>,
 }
 
 impl<Lock> Default for GuessedLocks<Lock> {
@@ -39,22 +43,30 @@ impl<Lock> GuessedLocks<Lock> {
     pub(super) fn keep(&self, lock: Lock, thread: Option<ThreadId>) -> u64 {
         let mut state = self.state.lock();
         state.last_ticket += 1;
-        let ticket = state.last_ticket;
+        let (ticket, lock) = (state.last_ticket, Arc::new(Mutex::new(Some(lock))));
         state.kept.push(Kept { ticket, thread, lock });
         ticket
     }
 
     pub(super) fn take(&self, ticket: u64) -> Option<Lock> {
-        self.take_latest(|it| it.ticket == ticket)
+        let mut state = self.state.lock();
+        let at = state.kept.iter().rposition(|it| it.ticket == ticket)?;
+        let kept = state.kept.remove(at);
+        drop(state);
+        kept.lock.lock().take()
     }
 
-    pub(super) fn take_of_this_thread(&self) -> Option<Lock> {
-        self.take_latest(|it| it.thread == Some(thread::current().id()))
-    }
-
-    fn take_latest(&self, matches: impl Fn(&Kept<Lock>) -> bool) -> Option<Lock> {
-        let kept = &mut self.state.lock().kept;
-        let at = kept.iter().rposition(matches)?;
-        Some(kept.remove(at).lock)
+    /// Calls `release` with this thread's latest lock that it has not released yet.
+    pub(super) fn release_of_this_thread(&self, release: impl FnOnce(&mut Lock)) {
+        let mut state = self.state.lock();
+        let Some(kept) = (state.kept.iter_mut()).rfind(|it| it.thread == Some(thread::current().id())) else {
+            return;
+        };
+        kept.thread = None;
+        let lock = Arc::clone(&kept.lock);
+        drop(state);
+        if let Some(lock) = lock.lock().as_mut() {
+            release(lock);
+        }
     }
 }

@@ -99,10 +99,13 @@ impl Locking {
     pub(super) fn note_write(&mut self, database: &Database, snapshot: &mut Snapshot) -> Result<()> {
         self.unproven = None;
         self.note_request();
-        if let Some(holder) = self.take_guessed_lock(database) {
-            let turn = database.handover().map(|it| it.announce_writer(database.name()));
-            snapshot.claim(database, holder)?;
-            self.turn = turn.filter(|_| snapshot.has_lock());
+        match self.take_guessed_lock(database) {
+            Some(holder) if holder.has_lock() => {
+                let turn = database.handover().map(|it| it.announce_writer(database.name()));
+                snapshot.claim(database, holder)?;
+                self.turn = turn.filter(|_| snapshot.has_lock());
+            }
+            released => release_guessed(database, released),
         }
         Ok(())
     }
@@ -253,7 +256,7 @@ fn in_turn<T>(
     take: impl Fn(Wait) -> Result<T>,
     release: impl Fn(T),
 ) -> Result<(T, Option<Turn>)> {
-    release_guessed(database, database.guessed_locks.take_of_this_thread());
+    (database.guessed_locks).release_of_this_thread(|holder| holder.unlock(database.deadline()));
     let Some(handover) = database.handover() else {
         return Ok((take(wait)?, None));
     };

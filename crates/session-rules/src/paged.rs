@@ -175,8 +175,7 @@ impl<Session: Transport> PagedSession<Session> {
                 },
             };
             ask(session, &request, cluster, begin, learn, deadline)?;
-            // The node now expects reads of `known`. The node keeps a later version only for a reader that has asked for that
-            // version.
+            // The node keeps `known` as well as the granted version, until the next read asks for its own.
             session.conn()?.note_version(0);
             Ok(())
         })

@@ -5,7 +5,7 @@ use std::ptr::{self, NonNull};
 use std::slice;
 use std::sync::atomic::Ordering::Relaxed;
 
-use dqlitepy_core::store::{Answer, Fault, LARGEST_VERSION, Pin, Wait};
+use dqlitepy_core::store::{Answer, Fault, LARGEST_VERSION, Pin, ReadVersions, Wait};
 
 use super::Storage;
 use super::files::has_packed_log;
@@ -326,10 +326,21 @@ extern "C" fn glue_file_expand_deltas(
     or_default(|| file.connection.expand_deltas(head, count, deltas).map(Box::new))
 }
 
-/// Records the log index as of which the extension reads on this connection.
+/// Records the two log indexes as of which the extension may read on this connection.
 #[unsafe(no_mangle)]
-extern "C" fn glue_file_note_read_version(file: &File, index: u64) {
-    or_default(|| file.connection.note_read_version(index));
+extern "C" fn glue_file_note_read_versions(file: &File, one: u64, other: u64) {
+    or_default(|| file.connection.note_read_versions([one, other]));
+}
+
+/// Keeps those versions beyond the end of the connection. NULL: it has recorded none.
+#[unsafe(no_mangle)]
+extern "C" fn glue_file_share_read_versions(file: &File) -> Option<Box<ReadVersions>> {
+    or_default(|| file.connection.share_read_versions().map(Box::new))
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn glue_read_versions_free(versions: Option<Box<ReadVersions>>) {
+    or_default(|| drop(versions));
 }
 
 /// The number of pages that the connection sees.

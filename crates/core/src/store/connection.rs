@@ -68,12 +68,17 @@ pub struct Connection {
     committed: Option<Result<Transaction>>,
     /// The id of the last transaction that `submit` has returned.
     submitted: u64,
-    read_version: OnceLock<Arc<AtomicU64>>,
+    read_versions: OnceLock<Arc<[AtomicU64; 2]>>,
     pub fences: Fences,
     /// The fence of the session's lease. It applies to every commit, in addition to `fences`.
     pub lease: Fences,
     /// The room for the staged pages, if the leader has admitted them in advance.
     pub reservation: Option<Reservation>,
+}
+
+/// While this exists, the history assumes that a client reads the versions that its `Connection` has recorded.
+pub struct ReadVersions {
+    _shared: Arc<[AtomicU64; 2]>,
 }
 
 impl Connection {
@@ -87,7 +92,7 @@ impl Connection {
             database,
             view: None,
             cached: (0, 1),
-            read_version: OnceLock::new(),
+            read_versions: OnceLock::new(),
             first_page: None,
             is_behind: false,
             base: None,
@@ -108,15 +113,23 @@ impl Connection {
         }
     }
 
-    /// Records that the client reads the database as of the log index `index`. It does not say when that read ends.
-    pub fn note_read_version(&self, index: u64) {
+    /// Records that the client reads the database as of one of these log indexes. It does not say when that read ends.
+    pub fn note_read_versions(&self, indexes: [u64; 2]) {
         let register = || {
-            let (version, mut inner) = (Arc::new(AtomicU64::new(index)), self.database.inner.lock());
+            let (versions, mut inner) = (Arc::new(indexes.map(AtomicU64::new)), self.database.inner.lock());
             inner.read_versions.retain(|other| other.strong_count() > 0);
-            inner.read_versions.push(Arc::downgrade(&version));
-            version
+            inner.read_versions.push(Arc::downgrade(&versions));
+            versions
         };
-        self.read_version.get_or_init(register).store(index, Relaxed);
+        for (version, index) in self.read_versions.get_or_init(register).iter().zip(indexes) {
+            version.store(index, Relaxed);
+        }
+    }
+
+    /// Returns a handle that keeps the recorded versions beyond the end of this connection.
+    pub fn share_read_versions(&self) -> Option<ReadVersions> {
+        let _shared = Arc::clone(self.read_versions.get()?);
+        Some(ReadVersions { _shared })
     }
 
     /// Returns the log index of the database's last known deletion or 0, and the index after which all deletions are known.

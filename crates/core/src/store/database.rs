@@ -46,8 +46,8 @@ pub(super) struct Inner {
     pub(super) is_broken: bool,
     pub(super) has_writer: bool,
     pub(super) connections: usize,
-    /// For each connection of the extension, the earliest log index at which it may still be reading.
-    pub(super) read_versions: Vec<Weak<AtomicU64>>,
+    /// For each connection of the extension, the log indexes at which it may still be reading. They differ after a LOCK.
+    pub(super) read_versions: Vec<Weak<[AtomicU64; 2]>>,
     /// The random id of the database's history. An incremental backup can build only on a backup with the same id.
     /// 0 means that the next backup gets a new id, and so must be a full one.
     pub(super) lineage: u64,
@@ -135,7 +135,7 @@ impl Inner {
         self.read_versions
             .iter()
             .filter_map(Weak::upgrade)
-            .any(|version| indexes.contains(&version.load(Relaxed)))
+            .any(|versions| versions.iter().any(|version| indexes.contains(&version.load(Relaxed))))
     }
 
     pub(super) fn view(&self, with_pending: bool) -> View {

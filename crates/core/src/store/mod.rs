@@ -67,7 +67,7 @@ pub(crate) use command::is_intact_given;
 #[cfg(test)]
 pub(crate) use command::seal_as_it_is;
 pub use conditions::{Fences, Reservation};
-pub use connection::{BaseState, Connection};
+pub use connection::{BaseState, Connection, ReadVersions};
 pub use damage::PageId;
 pub use database::Busy;
 pub use disk::{Disk, Space};

@@ -41,7 +41,7 @@ impl Report {
     pub(super) fn begin(member: &Member, database: usize) -> Self {
         let (store, name, index) = (&member.store, NAMES[database], member.applied);
         let connection = Connection::open(store, name);
-        connection.note_read_version(index);
+        connection.note_read_versions([index; 2]);
         Self {
             _connection: connection,
             lineage: store.open_history(name).unwrap().0,

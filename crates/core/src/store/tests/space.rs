@@ -240,7 +240,7 @@ fn a_database_that_shrinks_returns_its_space_unless_it_is_read() {
         assert_eq!(oldest(0), before[0]);
 
         let reader = Connection::open(&store, NAMES[0]);
-        reader.note_read_version(before[0]);
+        reader.note_read_versions([before[0]; 2]);
         store.expire_history(Instant::now() + Duration::from_secs(30));
         assert_eq!(oldest(0), before[0]);
 
