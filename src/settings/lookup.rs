@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::ErrorKind;
-use std::path::Path;
+use std::iter;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use dqlitepy_common::aliases::{Target, is_same_place};
@@ -83,6 +84,19 @@ fn lost(path: &Path, size: u64) -> Error {
         "it was {fate}. Its data is still in the cluster. What to do: {remedy}. To use a local file at this path, delete {}",
         marker::trace(path).display()
     ))
+}
+
+/// If `name` is a symbolic link to the marker at `path`, leaves a trace beside each link on the way. SQLite would create a local
+/// database in the place of a lost link too.
+pub(crate) fn leave_traces_of_links(name: &Path, path: &Path) {
+    const MOST_LINKS: usize = 40;
+    if was_marker(path) {
+        let follow = |link: &PathBuf| Some(link.parent()?.join(link.read_link().ok()?));
+        let chain = iter::successors(Some(name.to_owned()), follow).take(MOST_LINKS);
+        chain
+            .filter(|it| it.is_symlink())
+            .for_each(|it| marker::leave_trace(&it));
+    }
 }
 
 /// Returns true if `path` was a marker file (a text file that names a replicated database) when this process last opened it.

@@ -10,7 +10,7 @@ mod strict;
 mod variables;
 
 pub(crate) use keys::{Cluster, Settings, doubt_about_dir, needs_node};
-pub(crate) use lookup::{look_up, warning_about, was_marker};
+pub(crate) use lookup::{leave_traces_of_links, look_up, warning_about, was_marker};
 pub(crate) use opener::Opener;
 pub(crate) use path::resolve;
 pub(crate) use role::Role;

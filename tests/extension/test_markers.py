@@ -140,6 +140,22 @@ def test_the_next_process_opens_no_local_file_in_the_place_of_a_marker(path, nod
     assert one(ours.connect(f"file:{path}?database={path.parent.name}", **node), "SELECT a FROM t") == 7
 
 
+def test_a_removed_link_to_a_marker_does_not_become_a_local_file(path):
+    first, second = path.with_name("release") / "db", path.with_name("current")
+    first.parent.mkdir()
+    first.symlink_to("../current")
+    second.symlink_to(path)
+    with closing(connect(first)) as db:
+        db.execute(TABLE)
+    for link in (second, first):
+        link.unlink()
+        assert f".{link.name}.dqlitepy" in refusal(first) and not link.exists()
+    # A link that leads to a local file is no accident.
+    first.symlink_to("local.db")
+    with closing(connect(first)) as db:
+        db.execute(TABLE)
+
+
 def test_a_forked_child_knows_the_markers_of_its_parent(tmp_path):
     with Host(marker(tmp_path / "app.db", cluster="127.0.0.1:1")) as parent:
         parent.send("""

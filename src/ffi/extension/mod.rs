@@ -14,14 +14,14 @@ mod state;
 
 use std::cell::Cell;
 use std::ffi::{CStr, c_char, c_int, c_void};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::ptr;
 use std::sync::atomic::{AtomicPtr, Ordering};
 use std::time::Duration;
 
 use crate::error::{Error, Result};
 use crate::ffi::guard::{caught, guard_value};
-use crate::settings::{Settings, look_up};
+use crate::settings::{Settings, leave_traces_of_links, look_up};
 use connection::Connection;
 use database::Database;
 use host::flag::{MAIN_DB, MAIN_JOURNAL, READONLY, SUPER_JOURNAL, WAL};
@@ -163,6 +163,8 @@ unsafe fn register(api: Api) -> Result<()> {
 thread_local! {
     /// Whether the name of the database that SQLite is opening has no folder. xOpen gets only the result of xFullPathname.
     static HAS_BARE_NAME: Cell<bool> = const { Cell::new(false) };
+    /// That name, if xFullPathname has followed a symbolic link.
+    static LINKED_NAME: Cell<Option<PathBuf>> = const { Cell::new(None) };
 }
 
 /// Returns the connection settings for the database at `path` if it is replicated, or None for an ordinary SQLite file. With
@@ -257,6 +259,9 @@ unsafe extern "C" fn open(
             } else if let Some(path) = text(name).filter(|_| flags & MAIN_DB != 0).map(names::path_of)
                 && let Some(settings) = settings_of(&opening, path, is_strict)
             {
+                if let (Ok(_), Ok(Some(link))) = (&settings, LINKED_NAME.try_with(Cell::take)) {
+                    leave_traces_of_links(&link, path);
+                }
                 let is_local = is_strict && settings.is_err() && settings_of(&opening, path, false).is_none();
                 let local = is_local.then_some(opening);
                 let settings = check_locks(api, name).and(settings).map_err(|error| match is_local {
@@ -316,10 +321,14 @@ unsafe extern "C" fn access(vfs: *mut RawVfs, name: *const c_char, flags: c_int,
 }
 
 unsafe extern "C" fn full_path(vfs: *mut RawVfs, name: *const c_char, room: c_int, path: *mut c_char) -> c_int {
-    // SAFETY: SQLite passes a string.
-    HAS_BARE_NAME.set(unsafe { text(name) }.is_some_and(|it| !it.to_bytes().contains(&b'/')));
-    // SAFETY: SQLite's arguments are passed on unchanged.
-    unsafe { ((*former(vfs)).full_path)(former(vfs), name, room, path) }
+    const OK_SYMLINK: c_int = 2 << 8;
+    // SAFETY: SQLite passes a string, and its arguments are passed on unchanged.
+    let (given, result) = unsafe { (text(name), ((*former(vfs)).full_path)(former(vfs), name, room, path)) };
+    HAS_BARE_NAME.set(given.is_some_and(|it| !it.to_bytes().contains(&b'/')));
+    let link = given.filter(|_| result == OK_SYMLINK).map(names::path_of);
+    // This fails only while the thread ends.
+    let _ = LINKED_NAME.try_with(|it| it.set(link.map(Path::to_owned)));
+    result
 }
 
 unsafe extern "C" fn sleep(vfs: *mut RawVfs, microseconds: c_int) -> c_int {
