@@ -46,6 +46,18 @@ def test_each_leads_in_turn(place, order):
     place.check_processes()
 
 
+def test_an_open_connection_refuses_another_project_of_theirs(place, another_place):
+    ours = place.start("ours")
+    with libdqlitepy.connect(addresses=ours.address, database="demo", autocommit=True) as connection:
+        assert connection.execute("SELECT * FROM model").fetchall() == []
+        ours.stop()
+        theirs = another_place.start("theirs", ours.address)
+        assert theirs.put("key", "value")
+        with pytest.raises(libdqlitepy.Error, match="the wrong cluster answers"):
+            connection.execute("DELETE FROM model")
+    assert theirs.get("key") == "value"
+
+
 def test_our_listed_founder_waits_for_two_of_theirs_that_join(place):
     first, *others = place.addresses = [support.free_address() for _ in range(3)]
     with ThreadPoolExecutor() as pool:

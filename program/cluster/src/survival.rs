@@ -233,7 +233,12 @@ fn failing_start(member: &Member) -> Option<Finding> {
 pub(super) fn way_back(survey: &Survey) -> Option<String> {
     let answering = survey.members.iter().chain(&survey.outsiders).filter(|it| it.reachable);
     let (empty, kept): (Vec<_>, Vec<_>) = answering.partition(|it| it.last_index() == Some(0));
-    if survey.leader.is_some() || kept.is_empty() {
+    // The nodes that answer then are another project's.
+    let is_stranger = survey
+        .problem
+        .as_ref()
+        .is_some_and(|it| it.contains("the wrong cluster answers"));
+    if survey.leader.is_some() || kept.is_empty() || is_stranger {
         return None;
     }
     // A node that waits for listed hosts is not advised to recover, because it would then serve beside those hosts' cluster.

@@ -9,12 +9,16 @@ use dqlitepy_common::lease;
 use dqlitepy_common::reserved::ANCESTORS;
 
 use crate::client::connection::cluster_id::{ClusterId, Identity};
-use crate::client::connection::queries::unexpected;
+use crate::client::connection::queries::{Member, unexpected};
 use crate::client::connection::{Broken, Conn};
+use crate::client::leader::contacts::{Roster, belongs};
 use crate::client::leader::dialer::Dialer;
 use crate::client::leader::introduction::introduce;
 use crate::error::{Error, Result};
 use crate::wire::{Params, Request, Response};
+
+/// SQLite's error code.
+const CANTOPEN: u64 = 14;
 
 /// A part of the refusal, by which a search recognizes it.
 pub(super) const HAS_USED: &str = "but this connection has used the cluster";
@@ -43,6 +47,17 @@ pub(super) fn check(
     }
 }
 
+/// Like `check` for a leader without a cluster id, as of go-dqlite. Only its `members` show that it leads the cluster `used`.
+pub(super) fn check_members(address: &str, members: &[Member], used: &Roster) -> Result<()> {
+    match belongs(address, members, &used.members) {
+        true => Ok(()),
+        false => Err(Error::misuse(format!(
+            "leads a cluster without an id and with other members, {HAS_USED} {}",
+            used.cluster
+        ))),
+    }
+}
+
 fn is_restored_from(conn: &mut Conn, cluster: ClusterId, ancestor: ClusterId, deadline: Instant) -> Result<bool> {
     if introduce(conn, deadline)?.cluster_id() != Some(cluster) {
         return Err(Error::internal("another node has answered the second connection"));
@@ -54,6 +69,8 @@ fn is_restored_from(conn: &mut Conn, cluster: ClusterId, ancestor: ClusterId, de
     };
     match conn.call(&open, deadline).map_err(Broken::into_error)? {
         Response::Db { .. } => {}
+        // A reader's certificate may not open a database that does not exist.
+        Response::Failure { code: CANTOPEN, .. } => return Ok(false),
         other => return Err(unexpected("OPEN", &other)),
     }
     let sql = format!("SELECT 1 FROM {ANCESTORS} WHERE id = '{ancestor}'");

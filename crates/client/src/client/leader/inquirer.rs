@@ -142,9 +142,12 @@ impl Inquirer {
         let expected = contacts
             .roster()
             .filter(|_| node.identity.is_none() && self.needs_proof(address));
+        let used = contacts
+            .roster()
+            .filter(|it| node.identity.is_none() && contacts.used_cluster() == Some(it.cluster));
         let needs_members = match &self.dialer.local {
             Some(local) => local.address() != address,
-            None => node.identity.is_some() || self.choice.pinned.is_some() || expected.is_some(),
+            None => node.identity.is_some() || self.choice.pinned.is_some() || expected.is_some() || used.is_some(),
         };
         let members = match needs_members || (node.identity.is_none() && self.choice.expected.get().is_some()) {
             true => members(&mut conn, deadline)?,
@@ -154,6 +157,7 @@ impl Inquirer {
         if expected.is_some_and(|it| !has_listed_member && !belongs(address, &members, &it.members)) {
             return Err(Error::internal(FOREIGN));
         }
+        used.map_or(Ok(()), |it| ancestry::check_members(address, &members, &it))?;
         self.choice
             .check_leader(&self.dialer, &members, address, node, deadline)?;
         self.check_ours(&members, address, node)?;
