@@ -59,6 +59,13 @@ def test_a_volume_that_was_set_back_waits_for_a_decision(node: Cluster, folder: 
     assert server.stop() == 0
     ok(*advice(server, "extract"))
     assert Path("FOLDER/app.db").exists()
+    # A store on a disk that is not mounted looks empty.
+    folder.root.rename("unmounted")
+    assert is_held(server, *backup)
+    assert "is now empty or fails" in server.log()
+    assert server.stop() == 0
+    shutil.rmtree(folder.root)
+    Path("unmounted").rename(folder.root)
     # Writes that make the log longer than the store's do not hide the loss.
     assert not is_held(server)
     sql(node, "CREATE TABLE t(a);" + INSERT * 40, "own.db")

@@ -41,9 +41,12 @@ pub(crate) enum Behind {
     Recovered,
     /// Those of a cluster that began with the node's data.
     Replaced,
+    /// The node's own at an earlier start, and now the store fails or is empty.
+    Unconfirmed,
 }
 
-/// Returns once the store is not ahead of the running node, or has not said so in time. The node must hold its clients back.
+/// Returns once the store is not ahead of the running node, or has never said so and does not answer in time. The node must hold
+/// its clients back.
 ///
 /// A replaced node fails after `patience`, because it needs a new directory. The others wait for ever, because a restore needs them.
 pub fn hold(job: &Arc<Job>, directory: &str, address: &str, patience: Duration, waiting: Waiting<'_>) -> Result<()> {
@@ -57,6 +60,10 @@ pub fn hold(job: &Arc<Job>, directory: &str, address: &str, patience: Duration, 
     });
     let mut found = match first {
         Ok(found) => found,
+        Err(failure) if was_behind => {
+            log::warn!("{failure}");
+            Some(Behind::Unconfirmed)
+        }
         Err(failure) => {
             log::warn!("this node serves without knowing whether {store} has later writes: {failure}");
             return Ok(());
@@ -114,6 +121,9 @@ fn in_time<T: Send + 'static>(
 pub(crate) fn find(job: &Job, was_behind: bool) -> Result<Option<Behind>> {
     let (store, cluster) = (&*job.target.store, job.source.glance()?.cluster);
     let owners = Owners::load(store)?;
+    if was_behind && owners.all().is_empty() {
+        return Ok(Some(Behind::Unconfirmed));
+    }
     if is_replaced(&owners, cluster) {
         return Ok(Some(Behind::Replaced));
     }
@@ -196,6 +206,13 @@ fn explain(behind: Behind, directory: &str, address: &str, store: &str) -> Strin
             restore,
         ),
         Behind::Recovered => ("its recovery has dropped them", restore),
+        Behind::Unconfirmed => {
+            return format!(
+                "this node does not get ready: its store had later writes at an earlier start, and {store} is now empty or fails. \
+                 What to do: make that store available again. To serve without those writes, stop the node and delete the file \
+                 {WAS_BEHIND} in {directory}"
+            );
+        }
         Behind::Replaced => (
             "another cluster has continued its data",
             "start with a new data directory and --restore-from".to_owned(),
