@@ -105,6 +105,9 @@ def test_parameters(connection):
         connection.executemany(update, [(1, 2), (3, 4)])
     for sql, parameters in [
         (update, (1, 2)),
+        ("UPDATE stock SET amount = $2::int WHERE id = $1", (1, 2)),
+        ("UPDATE stock SET amount = ? WHERE id = $1", (1, 2)),
+        ("UPDATE stock SET amount = $2 WHERE id = ?", (1, 2)),
         ("SELECT :1, @10, ?, $9", [1, 2, 3, 4]),
         ("SELECT ?", ()),
         ("SELECT ?", (1, 2)),

@@ -16,7 +16,7 @@ pub(crate) fn check_sequence(sql: &str) -> Result<()> {
     // Most texts need not be split.
     let is_before_digit = |at: &usize| sql.as_bytes().get(at + 1).is_some_and(u8::is_ascii_digit);
     let mut signs = memchr3_iter(b'$', b':', b'@', sql.as_bytes()).filter(is_before_digit);
-    if signs.nth(1).is_none() {
+    if signs.next().is_none() {
         return Ok(());
     }
     let placeholders = Tokens::new(sql).filter(|it| it.class == Class::Variable);
@@ -26,9 +26,12 @@ pub(crate) fn check_sequence(sql: &str) -> Result<()> {
 /// `names` are the placeholders that get their values by position, in the order of the text.
 pub(crate) fn check_names<'a>(names: impl Iterator<Item = &'a str>) -> Result<()> {
     let (mut seen, mut last) = (HashSet::new(), None);
-    for (name, number) in names.filter_map(|name| Some((name, number(name)?))) {
-        if seen.insert(name)
-            && let Some((earlier, higher)) = last.replace((name, number))
+    let (mut has_plain, mut misplaced) = (false, None);
+    for (name, place) in names.filter(|name| *name == "?" || seen.insert(*name)).zip(1..) {
+        has_plain |= name == "?";
+        let Some(number) = number(name) else { continue };
+        misplaced = misplaced.or((number != place).then_some((name, place)));
+        if let Some((earlier, higher)) = last.replace((name, number))
             && higher > number
         {
             return Err(Error::invalid(format!(
@@ -37,9 +40,19 @@ pub(crate) fn check_names<'a>(names: impl Iterator<Item = &'a str>) -> Result<()
             )));
         }
     }
-    Ok(())
+    match misplaced.filter(|_| has_plain) {
+        Some((name, place)) => Err(Error::invalid(format!(
+            "{name} would get value {place}: SQLite takes it for a name, and counts it like each plain ?. Write ?N for all parameters"
+        ))),
+        None => Ok(()),
+    }
 }
 
+/// SQLite takes a cast such as `$2::int` for a part of the name.
 fn number(name: &str) -> Option<u128> {
-    name.strip_prefix(['$', ':', '@'])?.parse().ok()
+    name.strip_prefix(['$', ':', '@'])?
+        .split([':', '('])
+        .next()?
+        .parse()
+        .ok()
 }
