@@ -11,15 +11,7 @@ from support import wait_until, wire
 from support.harness import Cluster
 from support.program import Server, addresses, run, servers
 
-from .disk_faults import (
-    WAIT,
-    flip_bit,
-    insert,
-    kill,
-    sql,
-    state,
-    wait_until_it_waits_for,
-)
+from .disk_faults import WAIT, flip_bit, insert, kill, sql, state, wait_until_it_waits_for
 
 ROWS = 60
 APPEND_ENTRIES, REQUEST_VOTE_RESULT = 1, 4
@@ -30,11 +22,7 @@ def create_rows(cluster):
     insert(cluster.nodes, range(10))
     cluster.settle()
     lists = [node.dir / "cluster.yaml" for node in cluster.nodes]
-    wait_until(
-        lambda: all(it.read_text().count("Role: 0") == len(lists) for it in lists),
-        WAIT,
-        "cluster.yaml",
-    )
+    wait_until(lambda: all(it.read_text().count("Role: 0") == len(lists) for it in lists), WAIT, "cluster.yaml")
 
 
 @pytest.fixture
@@ -64,9 +52,7 @@ def assert_no_leader(members):
 def assert_healed(cluster, rows=ROWS):
     assert sql(cluster.nodes, "SELECT count(*) FROM t") == str(rows)
     for node in cluster.nodes:
-        wait_until(
-            lambda node=node: not (node.dir / "in-doubt").exists(), WAIT, node.log
-        )
+        wait_until(lambda node=node: not (node.dir / "in-doubt").exists(), WAIT, node.log)
     cluster.settle()
 
 
@@ -80,19 +66,10 @@ def test_a_member_with_a_flipped_bit_waits_for_the_intact_copy(three, row):
     assert "open-" in wait_until_it_waits_for(three, b, a)["reason"]
 
     status = assert_no_leader([b, c])
-    assert "in doubt" in next(
-        line for line in status.stdout.splitlines() if b.address in line
-    )
-    assert (
-        f"{b.address} is in doubt and waits for an answer from {a.address}"
-        in status.stderr
-    )
+    assert "in doubt" in next(line for line in status.stdout.splitlines() if b.address in line)
+    assert f"{b.address} is in doubt and waits for an answer from {a.address}" in status.stderr
     assert "is in doubt" in b.log()
-    (note,) = (
-        it
-        for it in json.loads(run("doctor", "--json", b.dir).stdout)["problems"]
-        if it["file"] == "in-doubt"
-    )
+    (note,) = (it for it in json.loads(run("doctor", "--json", b.dir).stdout)["problems"] if it["file"] == "in-doubt")
     assert a.address in note["problem"]
     assert "recover" in note["advice"]
 
@@ -108,11 +85,7 @@ def test_a_founder_that_has_lost_its_list_of_members_does_not_lead_alone(three):
     a, b, c = three.nodes
     write_without(three, c)
     # The second entry of its log adds the second member.
-    segment = next(
-        path
-        for path in sorted(a.dir.glob("open-*"))
-        if b.address.encode() in path.read_bytes()
-    )
+    segment = next(path for path in sorted(a.dir.glob("open-*")) if b.address.encode() in path.read_bytes())
     content = bytearray(segment.read_bytes())
     content[min(content.index(other.address.encode()) for other in (b, c))] ^= 1
     segment.write_bytes(content)
@@ -127,21 +100,12 @@ def test_a_founder_that_has_lost_its_list_of_members_does_not_lead_alone(three):
 def lose_change(node, member, change):
     """Damages the log entry of `change`, and sets cluster.yaml back, as a crash of a release before 0.9 can leave the file."""
     members = node.dir / "cluster.yaml"
-    (record,) = (
-        it
-        for it in re.findall(r"- .*\n(?:  .*\n)+", members.read_text())
-        if f"{member.address}\n" in it
-    )
-    earlier, role = {
-        "promotion": (record.replace("Role: 0", "Role: 2"), 1),
-        "addition": ("", 2),
-    }[change]
+    (record,) = (it for it in re.findall(r"- .*\n(?:  .*\n)+", members.read_text()) if f"{member.address}\n" in it)
+    earlier, role = {"promotion": (record.replace("Role: 0", "Role: 2"), 1), "addition": ("", 2)}[change]
     members.write_text(members.read_text().replace(record, earlier))
     (node.dir / "cluster.yaml.copy").unlink(missing_ok=True)
     entry = member.address.encode() + bytes([0, role])
-    segment = next(
-        path for path in sorted(node.dir.glob("open-*")) if entry in path.read_bytes()
-    )
+    segment = next(path for path in sorted(node.dir.glob("open-*")) if entry in path.read_bytes())
     content = bytearray(segment.read_bytes())
     content[content.index(entry)] ^= 1
     segment.write_bytes(content)
@@ -153,29 +117,15 @@ def lose_last_voter(cluster, change):
     Returns that voter once the others wait for it.
     """
     kill(*cluster.nodes)
-    log = b"".join(
-        path.read_bytes() for path in sorted(cluster.nodes[0].dir.glob("open-*"))
-    )
-    *others, last = sorted(
-        cluster.nodes, key=lambda node: log.index(node.address.encode() + b"\0\1")
-    )
+    log = b"".join(path.read_bytes() for path in sorted(cluster.nodes[0].dir.glob("open-*")))
+    *others, last = sorted(cluster.nodes, key=lambda node: log.index(node.address.encode() + b"\0\1"))
     for node in others:
         lose_change(node, last, change)
         node.serve()
     for node in others:
         wait_until_it_waits_for(cluster, node, last)
-        wait_until(
-            lambda node=node: re.search(
-                rf"answers from .*{re.escape(last.address)}\b", node.log()
-            ),
-            WAIT,
-            node.log,
-        )
-        (note,) = (
-            it
-            for it in json.loads(run("doctor", "--json", node.dir).stdout)["problems"]
-            if it["file"] == "in-doubt"
-        )
+        wait_until(lambda node=node: re.search(rf"answers from .*{re.escape(last.address)}\b", node.log()), WAIT, node.log)
+        (note,) = (it for it in json.loads(run("doctor", "--json", node.dir).stdout)["problems"] if it["file"] == "in-doubt")
         assert last.address in note["problem"]
     return last
 
@@ -212,33 +162,14 @@ def test_status_says_how_to_keep_writes_that_only_a_stand_by_has(tmp_path):
             node.wait_for_log(" serves ")
 
         def roles(node):
-            return dict(
-                re.findall(
-                    r"Address: (\S+)\s+Role: (\d)",
-                    (node.dir / "cluster.yaml").read_text(),
-                )
-            )
+            return dict(re.findall(r"Address: (\S+)\s+Role: (\d)", (node.dir / "cluster.yaml").read_text()))
 
-        wait_until(
-            lambda: all(
-                sorted(roles(node).values()) == list("0001") for node in four.nodes
-            ),
-            WAIT,
-            "the roles",
-        )
-        *voters, stand_by = sorted(
-            four.nodes, key=lambda node: roles(node)[node.address]
-        )
+        wait_until(lambda: all(sorted(roles(node).values()) == list("0001") for node in four.nodes), WAIT, "the roles")
+        *voters, stand_by = sorted(four.nodes, key=lambda node: roles(node)[node.address])
         sql(voters, "CREATE TABLE t(a)")
         insert(voters, range(11))
         for node in four.nodes:
-            wait_until(
-                lambda node=node: any(
-                    b"row-10-" in it.read_bytes() for it in node.dir.glob("open-*")
-                ),
-                WAIT,
-                node.log,
-            )
+            wait_until(lambda node=node: any(b"row-10-" in it.read_bytes() for it in node.dir.glob("open-*")), WAIT, node.log)
         kill(*four.nodes)
         for node in voters:
             flip_bit(node, 5)
@@ -262,9 +193,7 @@ def test_a_member_without_its_term_passes_a_leap_that_its_files_do_not_know(thre
     for node in (a, c):
         (node.dir / ".probe").unlink()  # so that the recorded votes do not count
         for version in (1, 2):
-            (node.dir / f"metadata{version}").write_bytes(
-                struct.pack("<4Q", 1, version, far, 0)
-            )
+            (node.dir / f"metadata{version}").write_bytes(struct.pack("<4Q", 1, version, far, 0))
         node.serve()
     insert([a, c], range(10, ROWS))
     before = three.status(a)["term"]
@@ -283,11 +212,7 @@ def test_a_member_whose_term_and_vote_were_deleted_waits_for_the_others(three):
     b.serve()
     c.serve()
     wait_until(lambda: state(three, b), WAIT, b.log)
-    assert (
-        (b.dir / "in-doubt")
-        .read_text()
-        .startswith("may have lost: entries, term and vote")
-    )
+    assert (b.dir / "in-doubt").read_text().startswith("may have lost: entries, term and vote")
     assert "metadata1" in wait_until_it_waits_for(three, b, a)["reason"]
     a.serve()
     assert_healed(three, 10)
@@ -339,15 +264,9 @@ def test_a_damaged_follower_catches_up_under_the_same_leader(steady):
 def refuse_vote_as_leader(leader_id, leader, member, term, answered):
     """Sends a heartbeat of `term` and a refused vote for the term `answered`. Returns once the member has read both."""
     heartbeat = struct.pack("<8Q", APPEND_ENTRIES, 48, term, 0, 0, 0, 0, 0)
-    refusal = struct.pack(
-        "<5Q", REQUEST_VOTE_RESULT, 24, answered, False, answered != term
-    )
+    refusal = struct.pack("<5Q", REQUEST_VOTE_RESULT, 24, answered, False, answered != term)
     with wire.Wire(member.address) as link:
-        link.send(
-            wire.message(wire.CONNECT, wire.word(leader_id) + wire.text(leader.address))
-            + heartbeat
-            + refusal
-        )
+        link.send(wire.message(wire.CONNECT, wire.word(leader_id) + wire.text(leader.address)) + heartbeat + refusal)
         link.socket.shutdown(socket.SHUT_WR)
         assert link.socket.recv(1) == b""
 
@@ -395,9 +314,7 @@ def test_a_directory_that_was_set_back_does_not_vote(three, tmp_path):
     def remembers_start():
         return (b.dir / "starts").read_bytes()[8:16] in (c.dir / "starts").read_bytes()
 
-    wait_until(
-        remembers_start, WAIT, "the third member stores the token of the new start"
-    )
+    wait_until(remembers_start, WAIT, "the third member stores the token of the new start")
     write_without(three, c)
     b.wipe()
     shutil.copytree(tmp_path / "copy", b.dir)
@@ -415,11 +332,7 @@ def test_a_copy_of_the_same_run_does_not_vote(three, tmp_path):
     shutil.copytree(b.dir, tmp_path / "copy")
     copied = (tmp_path / "copy/starts").read_bytes()[8:16]
     sql(three.nodes, "CREATE TABLE since_the_copy(a)")
-    wait_until(
-        lambda: copied not in (c.dir / "starts").read_bytes(),
-        60 + WAIT,
-        "the third member stores a later token",
-    )
+    wait_until(lambda: copied not in (c.dir / "starts").read_bytes(), 60 + WAIT, "the third member stores a later token")
     write_without(three, c)
     b.wipe()
     shutil.copytree(tmp_path / "copy", b.dir)

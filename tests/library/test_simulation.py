@@ -14,22 +14,9 @@ pytestmark = pytest.mark.needs("cargo")
 
 
 def simulate(*arguments, without=None, bug=None, rule=None):
-    changes = {
-        "DQLITEPY_WITHOUT": without,
-        "DQLITEPY_BUG": bug,
-        "DQLITEPY_TEST_WITHOUT_RULE": rule,
-    }
-    environment = {
-        **os.environ,
-        **{name: value for name, value in changes.items() if value},
-    }
-    done = subprocess.run(
-        [RUN, *map(str, arguments)],
-        env=environment,
-        text=True,
-        capture_output=True,
-        check=False,
-    )
+    changes = {"DQLITEPY_WITHOUT": without, "DQLITEPY_BUG": bug, "DQLITEPY_TEST_WITHOUT_RULE": rule}
+    environment = {**os.environ, **{name: value for name, value in changes.items() if value}}
+    done = subprocess.run([RUN, *map(str, arguments)], env=environment, text=True, capture_output=True, check=False)
     assert done.returncode == 0 or "FAIL seed" in done.stdout, done.stderr
     return done.stdout
 
@@ -37,30 +24,14 @@ def simulate(*arguments, without=None, bug=None, rule=None):
 def find(violation, *options, **change):
     """Searches the seeds for this violation. A fault can break other checks too, and any change of the code reorders the runs."""
     # The seed of the last search usually still works, and saves minutes.
-    hint = (
-        RUN.parents[2]
-        / "build/simulation"
-        / "-".join(["seed", *change.values(), *options])
-    )
+    hint = RUN.parents[2] / "build/simulation" / "-".join(["seed", *change.values(), *options])
     if hint.exists():
-        output = simulate(
-            "--seed", hint.read_text(), "--runs", 1, "--safety-only", *options, **change
-        )
+        output = simulate("--seed", hint.read_text(), "--runs", 1, "--safety-only", *options, **change)
         if re.search(f"^VIOLATION: ({violation})", output, re.MULTILINE):
             return
     seed = 0
     for _ in range(10):
-        output = simulate(
-            "--seed",
-            seed + 1,
-            "--runs",
-            200_000,
-            "--seconds",
-            850,
-            "--safety-only",
-            *options,
-            **change,
-        )
+        output = simulate("--seed", seed + 1, "--runs", 200_000, "--seconds", 850, "--safety-only", *options, **change)
         failed = re.search(r"^FAIL seed (\d+)", output, re.MULTILINE)
         assert failed, output[-2000:]
         seed = int(failed[1])
@@ -93,18 +64,10 @@ def test_sessions_with_replay():
 def test_the_first_seeds_pass_and_reach_every_transition():
     counts = Counter()
     # Few default runs are calm enough for the leadership to follow a writer. Another rare transition may need more seeds.
-    for runs, *options in [
-        (25, "--availability"),
-        *((1000, "--seed", chosen_seed(first)) for first in range(1, 5000, 1000)),
-    ]:
+    for runs, *options in [(25, "--availability"), *((1000, "--seed", chosen_seed(first)) for first in range(1, 5000, 1000))]:
         output = simulate(*options, "--seconds", 800, "--runs", runs)
         assert f"passed: {runs} runs" in output, output[-6000:]
-        counts.update(
-            {
-                name: int(count)
-                for count, name in re.findall(r"^ *(\d+)  (.+)$", output, re.MULTILINE)
-            }
-        )
+        counts.update({name: int(count) for count, name in re.findall(r"^ *(\d+)  (.+)$", output, re.MULTILINE)})
         if all(counts.values()):
             break
     assert len(counts) > 20
@@ -114,9 +77,7 @@ def test_the_first_seeds_pass_and_reach_every_transition():
 @pytest.mark.parametrize("seed", [7, 9], ids=["raft", "pages"])
 @pytest.mark.long
 def test_a_seed_repeats_its_run(seed):
-    first, again, other = (
-        simulate("--seed", number, "--trace") for number in (seed, seed, seed + 1)
-    )
+    first, again, other = (simulate("--seed", number, "--trace") for number in (seed, seed, seed + 1))
     assert first.count("\n") > 100
     assert first == again != other
 
@@ -145,11 +106,7 @@ RULES_FOR_AVAILABILITY = {
     "successor_reaches_all": "needless error",
     "leadership_returns": "misplaced leader",
 }
-MARKED = {
-    rule
-    for file in CONSENSUS.glob("*.rs")
-    for rule in re.findall(r'keeps\("(\w+)"\)', file.read_text())
-}
+MARKED = {rule for file in CONSENSUS.glob("*.rs") for rule in re.findall(r'keeps\("(\w+)"\)', file.read_text())}
 RULES = sorted(MARKED - RULES_FOR_AVAILABILITY.keys() - {"token_stored_first"})
 
 
@@ -177,18 +134,13 @@ def test_it_finds_the_removal_of_a_rule_for_leases(rule):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(
-    "rule",
-    re.findall(r'keeps\("(\w+)"\)', CONSENSUS.with_name("freshness.rs").read_text()),
-)
+@pytest.mark.parametrize("rule", re.findall(r'keeps\("(\w+)"\)', CONSENSUS.with_name("freshness.rs").read_text()))
 def test_it_finds_the_removal_of_a_rule_for_local_reads(rule):
     find("stale pages", "--databases", rule=rule)
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(
-    "rule", ["sync_vote", "sync_new_file", "sync_prepared_name", "sync_finished_file"]
-)
+@pytest.mark.parametrize("rule", ["sync_vote", "sync_new_file", "sync_prepared_name", "sync_finished_file"])
 def test_it_finds_a_missing_sync_of_the_log_store(rule):
     find("the log store", "--files", rule=rule)
 
@@ -212,9 +164,7 @@ def test_it_finds_a_bug_in_the_timer_or_the_fence_of_a_lease(rule, violation):
 @pytest.mark.long
 @pytest.mark.parametrize("rule", ["own_token", "unsent_deltas", "closed_connection"])
 def test_it_finds_a_bug_in_the_codec_of_raft_connections(rule):
-    output = simulate(
-        "--runs", 50_000, "--seconds", 400, "--safety-only", "--databases", rule=rule
-    )
+    output = simulate("--runs", 50_000, "--seconds", 400, "--safety-only", "--databases", rule=rule)
     assert "VIOLATION: wrong deltas" in output, output[-2000:]
 
 
@@ -250,24 +200,14 @@ BUGS = {
 }
 
 
-@pytest.mark.parametrize(
-    "patch", sorted(RUN.parent.glob("bugs/*.patch")), ids=lambda patch: patch.stem
-)
+@pytest.mark.parametrize("patch", sorted(RUN.parent.glob("bugs/*.patch")), ids=lambda patch: patch.stem)
 def test_each_bug_can_be_planted(patch):
     assert patch.stem in BUGS
-    subprocess.run(
-        ["patch", "--dry-run", "--batch", "--fuzz=0", "-p1", "-i", patch],
-        cwd=RUN.parents[2],
-        check=True,
-    )
+    subprocess.run(["patch", "--dry-run", "--batch", "--fuzz=0", "-p1", "-i", patch], cwd=RUN.parents[2], check=True)
 
 
 def test_each_other_bug_is_a_marked_rule():
-    sources = "".join(
-        file.read_text()
-        for folder in (RUN.parents[2] / "crates", RUN.parent)
-        for file in folder.rglob("*.rs")
-    )
+    sources = "".join(file.read_text() for folder in (RUN.parents[2] / "crates", RUN.parent) for file in folder.rglob("*.rs"))
     patched = {patch.stem for patch in RUN.parent.glob("bugs/*.patch")}
     assert set(BUGS) - set(re.findall(r'keeps\("(\w+)"\)', sources)) == patched
 
@@ -277,7 +217,5 @@ def test_each_other_bug_is_a_marked_rule():
 def test_it_finds_a_planted_bug(bug, violation):
     # Runs with replay have the most commits of sessions.
     has_replay = bug.startswith(("replay", "held", "unproven_commit"))
-    options = (
-        ["--leases"] if "instance" in violation else ["--replay"] if has_replay else []
-    )
+    options = ["--leases"] if "instance" in violation else ["--replay"] if has_replay else []
     find(violation, *options, bug=bug)

@@ -14,11 +14,7 @@ def cluster_id(directory: Path) -> str:
 
 def record_ancestor(addresses: str, ancestor: str) -> None:
     """Writes the record of program/backup/src/restore/ancestors.rs, and restores nothing."""
-    with contextlib.closing(
-        libdqlitepy.connect(
-            addresses=addresses, database="dqlitepy-instance", autocommit=True
-        )
-    ) as leases:
+    with contextlib.closing(libdqlitepy.connect(addresses=addresses, database="dqlitepy-instance", autocommit=True)) as leases:
         # A session creates no table in a reserved database that is still unused.
         leases.execute("PRAGMA user_version = 1")
         leases.execute("CREATE TABLE IF NOT EXISTS ancestors(id TEXT NOT NULL)")
