@@ -22,6 +22,7 @@
     forwarder.py     a proxy before a node, for lost and late messages
     metrics.py       metrics in Prometheus' format; memory.py reads a process's memory use
     log_formats.py   plain and packed logs
+    ancestors.py     the record with which a new cluster passes for a restored one
     releases.py      the library of the previous release
     planted.py       the library in which a test can leave out a safety rule
     seeds.py         the seeds of random tests
