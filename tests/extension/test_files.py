@@ -101,17 +101,15 @@ def test_a_cursor_keeps_its_state_while_others_and_its_own_connection_commit(pat
 
 
 @in_memory_mode
-def test_a_cursor_beyond_the_limit_fails_with_its_cause(db, session):
+def test_a_cursor_survives_rewrites_that_add_up_to_more_than_the_limit(db, session):
     fill(db, 3000)
     db.execute("PRAGMA cache_size = 5")
-    session.execute("UPDATE t SET a = randomblob(3000)")
+    session.execute("UPDATE t SET a = randomblob(2999)")
     cursor = db.execute("SELECT length(a) FROM t")
     for _ in range(10):  # 64 MiB, and twice the database's size for an open read
         session.execute("UPDATE t SET a = randomblob(3000)")
-    with pytest.raises(sqlite3.OperationalError, match="disk I/O error"):
-        cursor.fetchall()
-    assert "64 MiB" in one(db, "PRAGMA dqlitepy_error")
-    assert one(db, "SELECT count(*) FROM t") == 3000
+    assert cursor.fetchall() == [(2999,)] * 3000
+    assert one(db, "SELECT sum(length(a)) FROM t") == 3000 * 3000
 
 
 def test_the_busy_timeout_is_the_programs(path, db):
