@@ -4,7 +4,7 @@ The figures are processor times of all processes involved, with the background w
 caller's process, and `follower` is the sum of three nodes, of which the caller's does not lead. Both have the defaults of
 `open`, except for TLS and a leader that stays. The baseline is the library's own build of SQLite on a file, with a WAL and
 synchronous=FULL; only the program's cases and `process-start` use the system's. The sides take turns, and must return equal
-results. The fastest round counts.
+results. The fastest round counts. For `corrected-*`, the baseline is dqlitepy without the wheel's corrections.
 
 `growth` is the ratio at the full size divided by that at a tenth of it, so above 1 the cost grows faster than SQLite's.
 Wake-ups are those of one node, and segments are the TCP segments between the three, both for one unit. Other load changes the
@@ -18,6 +18,7 @@ import argparse
 import fnmatch
 import json
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -25,6 +26,8 @@ import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext, suppress
+from importlib.util import find_spec
+from typing import Any
 
 from cases import CASES
 from cases.side import LIBRARY, TOP
@@ -47,7 +50,18 @@ TARGETS = {
     "many-returning": 3,
     "ext-beyond-cache-join": 10,
 }
-TARGETS_OF_ONE_NODE = {"by-key": 1.4, "after-fts": 6}
+TARGETS_OF_ONE_NODE = {
+    "by-key": 1.4,
+    "after-fts": 6,
+    "node-executemany": 5,
+    "node-begin-executemany": 5,
+    "node-blob-read": 1.6,
+    "corrected-by-key": 1,
+    "corrected-connect": 1.5,
+    "corrected-values": 1.5,
+    "corrected-script": 1.5,
+    "corrected-datetimes": 1,
+}
 # The rows of the performance page: two common cases, and the worst of each kind.
 WORST = {
     "by-key": "Python: a read by key",
@@ -58,7 +72,7 @@ WORST = {
     "c-loop-insert": "C: single INSERTs in a transaction",
     "c-read-in-transaction": "C: reads by key under the write lock",
     "node-executemany": "dqlitepy: `executemany`",
-    "node-blob-read": "dqlitepy: a read of a blob of 100 KB",
+    "node-blob-read": "dqlitepy: a blob of 100 KB, read as a string",
     "http-by-key": "HTTP: a read by key",
 }
 
@@ -72,7 +86,10 @@ def build(folder: str, package: str) -> None:
     subprocess.run([*calls, f"-I{TOP}/include", LIBRARY, "-o", f"{folder}/ours.so"], check=True)
     # An installed package has its bytecode, which `process-start` must not compile each time.
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
-    path = os.pathsep.join([package, f"{TOP}/build/bench/python"])
+    spec: Any = find_spec("dqlitepy")
+    for source in [os.path.dirname(spec.origin), f"{TOP}/packaging/wheel-files/dqlitepy"] if spec else []:
+        shutil.copytree(source, f"{folder}/python/corrected", ignore=shutil.ignore_patterns("_lib"), dirs_exist_ok=True)
+    path = os.pathsep.join([package, f"{folder}/python", f"{TOP}/build/bench/python"])
     os.environ.update(SWEEP_BUILD=folder, DQLITEPY_LIBRARY=str(LIBRARY), PYTHONPYCACHEPREFIX=folder, PYTHONPATH=path)
 
 
@@ -137,7 +154,7 @@ def compare(systems: list[System], name: str, given: argparse.Namespace) -> Iter
 
 
 def sweep(names: list[str], folder: str, given: argparse.Namespace) -> int:
-    headings = ["case", "size", "SQLite, us each"]
+    headings = ["case", "size", "baseline, us each"]
     for side in given.sides:
         headings += [HEADINGS[side], f"growth, {HEADINGS[side]}", "wake-ups" if side == "one" else "segments"]
     print_row(*headings)

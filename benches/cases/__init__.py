@@ -20,6 +20,7 @@ SUBJECTS = (
     "bulk",
     "connections",
     "frameworks",
+    "corrections",
     "interfaces",
     "http",
     "program",

@@ -1,4 +1,4 @@
-"""dqlitepy, C, the extension and Django."""
+"""C, the extension and Django."""
 
 import itertools
 from contextlib import closing
@@ -8,30 +8,6 @@ from importlib import import_module
 from . import Rounds, always, case
 from .data import ADD, BY_KEY, committed, count, items, keys, series, tables
 from .side import Side
-
-
-@case(2000, "query")
-def node_by_key(x: Side, n: int) -> Rounds:
-    _, query, _ = x.node(*items(3000))
-    yield from always(lambda: sum(len(query(f"SELECT * FROM item WHERE id = {key}")) for (key,) in keys(n, 3000)))
-
-
-@case(50, "blob")
-def node_blob_read(x: Side, n: int) -> Rounds:
-    _, query, _ = x.node("CREATE TABLE file(body)", f"INSERT INTO file SELECT randomblob(100000) FROM {series(10)}")
-    yield from always(lambda: sum(len(query(f"SELECT body FROM file WHERE rowid = {key}")) for (key,) in keys(n, 10)))
-
-
-@case(2000, "row")
-def node_executemany(x: Side, n: int) -> Rounds:
-    run, _, db = x.node(*items(1))
-
-    def work() -> None:
-        run("BEGIN")
-        db.cursor().executemany(ADD, keys(n))
-        run("COMMIT")
-
-    yield from always(work)
 
 
 @case(10000, "query")

@@ -106,7 +106,7 @@ class Side:
         return db, run
 
     def node(self, *script: str) -> tuple[Any, Any, Any]:
-        """Returns the functions `exec` and `query` of dqlitepy, and its DB-API connection."""
+        """Returns the functions `exec` and `query` of corrected dqlitepy, and its DB-API connection."""
         db = self.db(*script, isolation_level=None)
 
         def query(sql: str) -> list[dict[str, object]]:
@@ -116,11 +116,12 @@ class Side:
 
         if self.is_plain:
             return db.execute, query, db
-        node = import_module("dqlitepy").Node(self.keys["address"], self.keys["dir"])  # a second handle of the running node
+        dbapi = import_module("corrected.dbapi")
+        node = dbapi.Node(self.keys["address"], self.keys["dir"])  # a second handle of the running node
         node.start()
         node.open_db(self.name)
         self.stack.callback(node.close)
-        return node.exec, node.query, import_module("dqlitepy.dbapi").connect(node, self.name)
+        return node.exec, node.query, dbapi.connect(node, self.name)
 
     def c(self, *script: str) -> tuple[Callable[[str, int, int], int], Callable[[str], int]]:
         """Returns the functions `repeat` and `script` of calls.c."""
