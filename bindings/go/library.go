@@ -35,10 +35,14 @@ static dqlitepy_completion open_session(const char *uri) {
 	return done;
 }
 
-static dqlitepy_completion send_request(dqlitepy_handle session, uint64_t number, int how, const char *request, uint64_t size) {
-	dqlitepy_completion done = { 0 };
-	done.code = dqlitepy_session_request(session, number, how, request, size, &done);
-	return done;
+typedef struct { dqlitepy_completion done; char *cluster; } reply;
+
+// The used cluster comes with the answer, because a session on a node never has one, and would pay a second call each time.
+static reply send_request(dqlitepy_handle session, uint64_t number, int how, const char *request, uint64_t size, _Bool asks) {
+	reply it = { 0 };
+	it.done.code = dqlitepy_session_request(session, number, how, request, size, &it.done);
+	if (asks) dqlitepy_session_used_cluster(session, &it.cluster);
+	return it;
 }
 
 static dqlitepy_completion next_rows(dqlitepy_handle rows, uint64_t number) {
@@ -63,12 +67,6 @@ static int has_temporary_state(dqlitepy_handle session) {
 	dqlitepy_session_state(session, &flags, &saved);
 	dqlitepy_free(saved);
 	return flags & DQLITEPY_STATE_TEMPORARY;
-}
-
-static char *used_cluster(dqlitepy_handle session) {
-	char *id = NULL;
-	dqlitepy_session_used_cluster(session, &id);
-	return id;
 }
 
 static dqlitepy_completion set_used_cluster(dqlitepy_handle session, const char *id) {
@@ -205,13 +203,17 @@ func (s *session) send(ctx context.Context, how action, request []byte) ([]byte,
 	if err := s.takeCluster(); err != nil {
 		return nil, 0, err
 	}
-	answer, rest, err := s.call(ctx, func(number C.uint64_t) C.dqlitepy_completion {
-		return C.send_request(s.handle, number, C.int(how), start, C.uint64_t(len(request)))
+	return s.call(ctx, func(number C.uint64_t) C.dqlitepy_completion {
+		reply := C.send_request(s.handle, number, C.int(how), start, C.uint64_t(len(request)), s.cluster != nil)
+		if reply.cluster != nil {
+			s.cluster.id.Store(C.GoString(reply.cluster))
+			C.dqlitepy_free(unsafe.Pointer(reply.cluster))
+			if reply.done.code == C.DQLITEPY_OK {
+				s.cluster = nil
+			}
+		}
+		return reply.done
 	})
-	if s.shareCluster() && err == nil {
-		s.cluster = nil
-	}
-	return answer, rest, err
 }
 
 func (s *session) takeCluster() error {
@@ -224,20 +226,6 @@ func (s *session) takeCluster() error {
 		return failure(done)
 	}
 	return nil
-}
-
-// shareCluster returns true if it has given the session's used cluster to the pool.
-func (s *session) shareCluster() bool {
-	if s.cluster == nil {
-		return false
-	}
-	id := C.used_cluster(s.handle)
-	if id == nil {
-		return false
-	}
-	defer C.dqlitepy_free(unsafe.Pointer(id))
-	s.cluster.id.Store(C.GoString(id))
-	return true
 }
 
 // nextRows returns the next answer, and whether more rows follow.
