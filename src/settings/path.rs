@@ -10,6 +10,14 @@ const SQLITE_HEADER: &[u8] = b"SQLite format 3\0";
 /// Refuses each folder but the node's `dir` and its parent, because `ada/app.db` and `bob/app.db` would be one database.
 pub(super) fn check_folder(path: &Path, dir: Option<&Path>, database: &str) -> Result<()> {
     let folder = resolve(path.parent().unwrap_or(path));
+    if let Some(dir) = dir.filter(|dir| !dir.exists() && folder.join("info.yaml").exists()) {
+        return Err(Error::invalid(format!(
+            "{} is a node's directory, but dir names the new directory {}, because a relative dir begins at the folder of the \
+             database's path. What to do: set dir to \".\", or give the database's name without a folder",
+            folder.display(),
+            dir.display()
+        )));
+    }
     if dir.is_some_and(|dir| dir.ancestors().take(2).any(|it| resolve(it) == folder)) {
         return Ok(());
     }

@@ -277,6 +277,7 @@ def test_two_folders_do_not_share_a_database(process, keys):
         assert worker(f"run({READ}, {same})") == [[7]]
     assert worker(f"run({READ}, keys['dir'] + '/app.db')") == [[7]]
     worker(f"os.mkdir('ada'); run({CREATE}, 'ada/app.db', dir='.', address='127.0.0.1:0')")
+    refused(worker, f"run({READ}, 'ada/app.db', dir='ada', address='127.0.0.1:0')", "ada is a node's directory.*ada/ada")
     worker(f"os.mkdir('bob'); run({CREATE}, 'bob/app.db', dir='own', address='127.0.0.1:0')")
     worker(
         f"def extension(path, more=''): return sqlite3.connect(f'file:{{path}}?cluster={keys['address']}{{more}}', uri=True)"
