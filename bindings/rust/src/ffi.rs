@@ -83,8 +83,6 @@ pub(crate) const LOG_DEBUG: c_int = 1;
 pub(crate) const LOG_INFO: c_int = 2;
 pub(crate) const LOG_WARN: c_int = 3;
 
-pub(crate) type ExtensionEntry = Option<unsafe extern "C" fn()>;
-
 /// dqlitepy_value
 #[repr(C)]
 #[derive(Clone, Copy)]
@@ -95,6 +93,8 @@ pub(crate) struct RawValue {
     pub(crate) data: *const c_void,
     pub(crate) size: u64,
 }
+
+pub(crate) type ExtensionEntry = Option<unsafe extern "C" fn()>;
 
 pub(crate) type TransactionCallback = Option<unsafe extern "C" fn(data: *mut c_void, session: u64) -> c_int>;
 
