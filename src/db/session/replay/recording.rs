@@ -16,6 +16,10 @@ use crate::wire::Value;
 /// not among them, because a statement that fails while it runs has that code too, and keeps the lock.
 const BEFORE_THE_LOCK: [i32; 4] = [0, 5, 8, 23];
 
+/// With this text, a driver that holds the write lock asks whether its earlier reads are still valid. The answer needs no record,
+/// because a transaction with the lock is replayed only if nobody has committed.
+const CHECK_UNDER_LOCK: &str = "PRAGMA /* under the write lock */ data_version";
+
 /// Returns true inside a transaction that can be replayed. An unshared node ends a read of its copy only on purpose.
 pub(in crate::db::session) fn is_inside(session: &Session) -> bool {
     session.is_inside() || (session.copy.connection.is_inside() && session.copy.is_hosted())
@@ -80,6 +84,7 @@ pub(in crate::db::session) fn after(
     let (record, sql, seen) = (&mut open.record, statement.text, digest(call, done));
     let was_locked_out = done.as_ref().is_err_and(is_busy);
     match call {
+        _ if sql == CHECK_UNDER_LOCK => {}
         Call::NextRows(_) => record.amend(seen),
         // If only temporary tables were written so far, a later statement of the request can find the database locked.
         Call::Script(others, count) => {
