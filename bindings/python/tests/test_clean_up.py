@@ -81,6 +81,35 @@ def test_a_global_commits_the_main_threads_changes_at_exit(node, database, conne
     assert connection.execute("SELECT * FROM t").fetchall() == [(7,)]
 
 
+AFTER_THE_MODULES = """
+import logging, os, sys
+import libdqlitepy as db
+
+class Store:
+    def __del__(self, write=os.write):
+        self.connection.commit()
+        self.connection.close()
+        write(1, b"closed")
+        self.other.execute("INSERT INTO t VALUES (8)")
+
+class Handler(logging.Handler):
+    def emit(self, record): ...
+
+{}
+store = Store()
+store.connection, store.other = (db.connect(addresses=sys.argv[1], database=sys.argv[2]) for _ in range(2))
+store.connection.execute("CREATE TABLE t AS SELECT 7")
+"""
+
+
+@pytest.mark.parametrize("holder", ["sys.excepthook = lambda *_: None", "logging.root.addHandler(Handler())"])
+def test_a_global_commits_after_python_has_emptied_the_modules(node, database, connection, holder):
+    code, output, complaint = run_python(AFTER_THE_MODULES.format(holder), node.address, database)
+    assert connection.execute("SELECT * FROM t").fetchall() == [(7,)]
+    assert (code, output) == (0, "closed")
+    assert "its changes are not committed" in complaint
+
+
 LATE_CLOSE = """
 import atexit, sys
 def close(node):

@@ -64,9 +64,9 @@ class BlockingCursor(BaseCursor):
                         self._bind(statement, parameters, code)
                     if (source._has_temporary or kind.names_temporary) and source._may_be_temporary(statement):
                         statement.target = complete(source._ask, target_of(statement))
+                    if source._expects_open_transaction:
+                        complete(source._before_statement, statement)
                     if kind.reads:
-                        if source._expects_open_transaction:
-                            complete(source._note_read)
                         self._read(statement)
                     elif kind.lacks_rows:
                         last_id, count = statement.changes
@@ -76,8 +76,8 @@ class BlockingCursor(BaseCursor):
                             self._note_changes(statement, last_id.value if has_id else None, count.value)
                     else:
                         self._query(statement)
-                    if kind.begins and source._read_version is not None:
-                        complete(source._check_reads)
+                    if kind.begins and source._first_reads:
+                        complete(source._after_statement, statement)
                 except BaseException as error:
                     self._note_failure(statement, error)
                     raise
@@ -146,7 +146,7 @@ class BlockingCursor(BaseCursor):
         self._use(self._reset)
         self.connection._note_script(script)
         try:
-            self.connection._run(script)
+            complete(self.connection._run_script, script)
         finally:
             self.connection._check_watch()
 

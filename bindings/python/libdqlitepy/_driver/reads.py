@@ -12,6 +12,7 @@ from libdqlitepy._driver.session import Session
 from libdqlitepy._driver.spares import FOR_SNAPSHOTS
 from libdqlitepy._sql.statement import Parameters
 from libdqlitepy._turns import messages
+from libdqlitepy._turns.callers import flow
 from libdqlitepy._turns.scopes import Level, Purpose, Snapshot, read_only_error
 
 _LOOK_AGAIN_S = 0.05
@@ -41,6 +42,9 @@ def execute(main: Session, cursor: BaseCursor, sql: str, parameters: Parameters)
             yield from main._wait(cursor._leave_source())
         try:
             yield from spare._under_lock(_run(spare, snapshot, cursor, sql, parameters))
+            if main._expects_open_transaction and not snapshot and any(main._new_readers(sql)) and main._first_reads:
+                # The read has passed another flow's transaction, whose commit no version of this connection would show.
+                main._first_reads.note([flow()], None)
             return
         except _SnapshotEndedError:
             pass  # on the connection's own session, `rules` decides what the ended snapshot means for this call

@@ -252,7 +252,7 @@ class Transactions(Session):
             raise errors.ProgrammingError(messages.ALREADY_OPEN.format("run_whole"))
         if not whole.only_reads:
             levels.refuse_late_member(self._turns.scopes.current())
-        self._read_version = None
+        self._forget_reads()
         self._has_temporary |= any(it.kind.names_temporary for it in whole.statements)
         self._turns.note_exclusive(is_open=True)
         yield from self._wait(self._send_whole(whole))
