@@ -98,7 +98,8 @@ class BaseCursor:
             raise lock_lost()
         self.rowcount = count
         if statement.kind.inserts:
-            self._lastrowid, self._has_id_in_sqlite3 = last_insert_id, bool(count) and not statement.kind.lacks_rows
+            self._lastrowid = last_insert_id
+            self._has_id_in_sqlite3 = last_insert_id is not None or (bool(count) and not statement.kind.lacks_rows)
 
     def _describe(self, statement: Statement) -> None:
         """Sets the description of new rows; None for a statement that yields no rows."""
