@@ -108,6 +108,138 @@ def test_a_rollback_reports_the_writes_of_the_node_that_it_leaves(dbapi, node, c
     assert stored(node) == [0, 1, 2, 3, 4, 5, 9]
 
 
+def test_another_connection_of_the_thread_takes_no_silent_part(dbapi, node, connection):
+    execute, helper = connection.cursor().execute, dbapi.connect(node, "test.db")
+    connection.begin()
+    execute("SELECT * FROM t")
+    helper.cursor().execute(insert(1))
+    with pytest.raises(dbapi.Error, match="cannot see what this thread"):
+        execute("SELECT * FROM t")
+    with pytest.raises(dbapi.Error, match="stays stored"):
+        connection.rollback()
+    connection.begin()
+    execute(insert(2))
+    with dbapi.connect(node, "test.db"):
+        helper.commit()  # this one follows its own statement
+    for idle in (helper, dbapi.connect(node, "test.db")):
+        with pytest.raises(dbapi.OperationalError, match="that connection's commit"):
+            idle.commit()
+    connection.commit()
+    helper.commit()
+    assert stored(node) == [1, 2]
+
+
+@pytest.mark.parametrize("pool", [sa.StaticPool, sa.SingletonThreadPool])
+def test_sessions_that_share_a_connection_lose_no_commit(node, pool):
+    engine = sa.create_engine("corrected:///test.db", poolclass=pool)
+    with orm.Session(engine) as first, orm.Session(engine) as second:
+        first.execute(sa.text(insert(1)))
+        second.execute(sa.text("SELECT * FROM t")).all()
+        second.close()
+        sa.inspect(engine).get_table_names()
+        first.commit()
+        assert stored(node) == [1]
+        first.execute(sa.text(insert(2)))
+        second.execute(sa.text(insert(3)))
+        second.rollback()
+        for step in (lambda: first.execute(sa.text(insert(4))), first.commit):
+            with pytest.raises(sa.exc.DBAPIError, match="shares this connection"):
+                step()
+        first.rollback()
+        first.execute(sa.text(insert(5)))
+        first.commit()
+    engine.dispose()
+    assert stored(node) == [1, 5]
+
+
+def test_a_spy_keeps_transactions_and_an_older_cursor_meets_a_mock(node, connection, engine):
+    cursor = connection.cursor()
+    with mock.patch.object(node, "exec", wraps=node.exec), orm.Session(engine) as session:
+        session.execute(sa.text(insert(1)))
+        session.rollback()
+        assert stored(node) == []
+        connection.begin()
+        connection.cursor().execute(insert(2))
+        connection.rollback()
+    with mock.patch.object(node, "exec", return_value=(7, 1)) as fake:
+        assert cursor.execute(insert(3)).lastrowid == 7
+        assert cursor.executemany(insert("?"), [(it,) for it in range(10, 20)]).rowcount == 10
+    with mock.patch.object(node, "query", return_value=[{"b": 2}]):
+        assert (cursor.execute("SELECT a FROM t").fetchall(), cursor.description[0][0]) == ([(2,)], "b")
+    assert (fake.call_count, stored(node)) == (11, [])
+
+
+def test_a_savepoint_reports_only_the_later_writes_of_the_node(dbapi, node, connection):
+    execute = connection.cursor().execute
+    connection.begin()
+    execute("SAVEPOINT s")
+    node.exec(insert(1))
+    execute(f'SAVEPOINT "S"; {insert(2)}')
+    execute("ROLLBACK TO s")
+    execute("RELEASE s")
+    with pytest.raises(dbapi.Error, match="stays stored"):
+        execute("ROLLBACK TRANSACTION TO SAVEPOINT s")
+    connection.commit()
+    assert stored(node) == [1]
+
+
+def test_a_transaction_does_not_read_past_its_threads_write_through_the_node(dbapi, node, connection):
+    execute = connection.cursor().execute
+    for number, opening in enumerate([["BEGIN", "SELECT * FROM t WHERE a < 0"], ["BEGIN; SELECT * FROM t WHERE a < 0"]]):
+        for sql in opening:
+            execute(sql)
+        node.exec(insert(number))
+        with pytest.raises(dbapi.Error, match="cannot see what this thread"):
+            execute("SELECT * FROM t")
+        # A change repeats the reads under the lock, which brings the transaction up to date.
+        execute(insert(10 + number))
+        assert len(execute("SELECT * FROM t").fetchall()) == 2 * number + 2
+        connection.commit()
+    execute("CREATE TEMP TABLE copy (a)")
+    execute("BEGIN; INSERT INTO copy SELECT * FROM t")
+    node.exec(insert(2))
+    with pytest.raises(dbapi.Error, match="cannot see what this thread"):
+        execute("INSERT INTO copy SELECT * FROM t")
+    connection.commit()
+
+
+def test_another_threads_rollback_leaves_no_half_transaction(dbapi, node, connection, engine, other):
+    errors = dbapi.Error, corrected().NodeError, sa.exc.DBAPIError
+    execute = connection.cursor().execute
+
+    def on_engine(sql):
+        with engine.begin() as core:
+            core.exec_driver_sql(sql)
+
+    for number, (owner, commits) in enumerate([(node, False), (node, True), (connection, False), (connection, True)]):
+        node.begin()
+        node.exec(insert(10))
+        other.submit(node.rollback).result()
+        for run in (node.exec, execute, on_engine):
+            with pytest.raises(errors, match="another thread has rolled back"):
+                run(insert(11))
+        if commits:
+            with pytest.raises(errors, match="another thread has rolled back"):
+                owner.commit()
+        other.submit(node.exec, f"BEGIN; {insert(number)}").result()
+        owner.rollback()
+        other.submit(node.commit).result()
+        execute("DELETE FROM t WHERE 0")
+    assert stored(node) == [0, 1, 2, 3]
+
+
+def test_a_reader_leaves_its_block_during_another_threads_transaction(dbapi, node, other):
+    node.exec("PRAGMA busy_timeout = 0")
+    with pytest.raises(dbapi.OperationalError, match="cannot join"), dbapi.connect(node, "test.db") as writer:
+        other.submit(node.begin).result()
+        other.submit(writer.cursor().execute, insert(1)).result()
+    with dbapi.connect(node, "test.db") as reader:
+        assert [column[0] for column in reader.cursor().execute("SELECT 1 a, 2 a").description] == ["a", "a"]
+        with pytest.raises(dbapi.ProgrammingError, match="holds more: execute each statement"):
+            reader.cursor().execute("SELECT 1; SELECT 2")
+    other.submit(node.commit).result()
+
+
 def test_other_threads_cannot_take_part_in_a_transaction_of_the_node(dbapi, node, connection, engine, other):
     def on_engine():
         with engine.begin() as core:
@@ -154,23 +286,29 @@ def test_a_waiting_write_outlasts_a_rollback_and_precedes_the_next_transaction(n
 def test_a_session_offers_its_lock_after_a_duplicate(node, engine):
     """It waits for the leader, but uses next to no processor time."""
     sessions = {}
-    for name in ("writes", "has read", "commits", "rolls back"):
+    for name in ("writes", "has read", "commits", "reads later", "nests", "nests and writes", "rolls back"):
         node.open_db(name)
         node.exec("CREATE TABLE t (a UNIQUE); INSERT INTO t VALUES (1)")
         sessions[name] = orm.Session(sa.create_engine(f"corrected:///{name}"))
+    nested = [sessions[name].begin_nested() for name in ("nests", "nests and writes")]
     for session in sessions.values():
         with pytest.raises(sa.exc.DBAPIError, match="UNIQUE"):
             session.execute(sa.text(insert(1)))
     sessions["has read"].execute(sa.text("SELECT * FROM t")).all()
-    with ThreadPoolExecutor(3) as pool:
-        cursors = [corrected().dbapi.connect(node, name).cursor() for name in list(sessions)[:3]]
+    with ThreadPoolExecutor(len(sessions)) as pool:
+        cursors = [corrected().dbapi.connect(node, name).cursor() for name in list(sessions)[:-1]]
         node.open_db("rolls back")
         writes = pool.map(lambda cursor: cursor.execute(insert(2)), cursors)
         node.exec(insert(2))
         list(writes)
     sessions["rolls back"].rollback()
-    sessions["writes"].execute(sa.text(insert(3)))
-    sessions["writes"].rollback()
+    sessions["nests and writes"].execute(sa.text(insert(3)))
+    for savepoint in nested:
+        savepoint.rollback()
+    sessions["reads later"].execute(sa.text("SELECT * FROM t")).all()
+    for name in ("writes", "reads later"):
+        sessions[name].execute(sa.text(insert(3)))
+        sessions[name].rollback()
     with pytest.raises(sa.exc.DBAPIError, match="may be outdated"):
         sessions["has read"].execute(sa.text(insert(3)))
     sessions["has read"].rollback()

@@ -1,7 +1,8 @@
 """Random programs of connections, threads and calls on the Node run with and without the wheel's corrections of dqlitepy.
 
 Each program stores what it commits with dqlitepy's own code. Corrected, it stores the same rows or raises, apart from the two
-differences of `Program`. DQLITEPY_TEST_CORRECTED="7 5000" gives the long case its first seed and its number of programs.
+differences of `Program` and the one that `Transfer` avoids.
+DQLITEPY_TEST_CORRECTED="7 5000" gives the long case its first seed and its number of programs.
 """
 
 import collections
@@ -22,6 +23,7 @@ from support.seeds import chosen_seed
 THREADS, CONNECTIONS = (0, 1), ("first", "second")
 NODE, ENGINE = "node", "engine"
 SCHEMA = "CREATE TABLE t (number UNIQUE); CREATE TABLE bits (sum); CREATE TABLE constant (a); INSERT INTO bits VALUES (0)"
+LOAD = "SELECT sum FROM bits"
 READS = {"read": "SELECT * FROM constant", "count": "SELECT count(*) + (SELECT sum FROM bits) FROM t"}
 
 
@@ -72,21 +74,27 @@ class Program:
         if begin.way == NODE:
             joining = [step for step in [*body, end] if step.action not in READS and (step is not end or end.way != NODE)]
             self.may_raise |= any(step.thread != begin.thread for step in joining)
+            self.may_raise |= end.action == "rollback" and end.thread != begin.thread
         else:
             self._judge_connection(begin.way, dict(enumerate(body, first)), end)
 
     def _judge_connection(self, own, body, end):
-        has_lock = has_counted = is_outdated = False
+        has_lock = has_counted = is_outdated = has_read = False
+        bypassing = set()
         for number, step in body.items():
             if step.action in READS:
+                self.may_raise |= step.way == own and step.thread in bypassing
+                has_read |= step.way == own
                 has_counted |= step.way == own and step.action == "count"
             elif step.way == own:
                 has_lock, self.may_raise = True, self.may_raise or is_outdated
             else:
                 is_outdated, self.may_raise = has_counted, self.may_raise or has_lock
+                if has_read and step.way != ENGINE:
+                    bypassing.add(step.thread)
                 # A count after this write may still see the snapshot of an earlier read.
                 is_outdated |= any(it.way == own and it.action == "count" for it in body.values())
-                if end.action == "rollback" and (step.way, step.thread) == (NODE, end.thread):
+                if end.action == "rollback" and step.way != ENGINE and step.thread == end.thread:
                     self.may_raise = True
                 elif end.action == "rollback":
                     self.survivors.add(number)
@@ -94,6 +102,34 @@ class Program:
             self.may_raise = True
             if end.action == "commit" and end.way != NODE and not end.is_sql:
                 self.stranded.add(own)
+
+
+class Transfer:
+    """One thread's transaction, in which "store" writes back what "load" has read, with one more bit.
+
+    It avoids one difference that the manual names: nobody else sees a connection's uncommitted changes.
+    """
+
+    stranded = ()
+
+    def __init__(self, rng):
+        self.owner = rng.choice([NODE, "first"])
+        self.steps, has_changes = [Step(0, self.owner, "begin", rng.random() < 0.3)], False
+        for _ in range(rng.randrange(3, 7)):
+            action = rng.choice(["load", "load", "update", "store"])
+            way = rng.choice([NODE, "first", *3 * ["first" if action == "load" else NODE]])
+            if self.owner == NODE:
+                way = rng.choice([way, "second", ENGINE])
+                if rng.random() < 0.2:
+                    self.steps.append(Step(1, rng.choice([NODE, "second"]), "intrude", False))
+            elif has_changes:
+                way = "first"
+            elif way == NODE and rng.random() < 0.3:
+                way = "second"
+            has_changes |= way == "first" and action != "load"
+            self.steps.append(Step(0, way, action, False))
+        self.steps.append(Step(0, NODE, "store", False) if self.owner == NODE or not has_changes else self.steps[-1])
+        self.steps.append(Step(0, self.owner, "commit", rng.random() < 0.3))
 
 
 class Machine:
@@ -113,8 +149,17 @@ class Machine:
 
     def take(self, number, step):
         writes = {"insert": f"INSERT INTO t VALUES ({number})", "update": f"UPDATE bits SET sum = sum + {1 << number}"}
+        writes["store"] = f"UPDATE bits SET sum = {self.loaded + (1 << number)}"
         sql = (READS | writes).get(step.action)
-        if not sql and not step.is_sql:
+        if step.action == "load":
+            self.loaded = self.load(step.way)
+        elif step.action == "intrude":
+            try:
+                self.take(number, step._replace(action="insert"))
+            except self.errors:
+                with contextlib.suppress(*self.errors):
+                    self.node.rollback()
+        elif not sql and not step.is_sql:
             getattr(self.ways[step.way], step.action)()
         elif step.way == ENGINE:
             with self.engine.begin() as core:
@@ -124,21 +169,45 @@ class Machine:
         else:
             self.ways[step.way].cursor().execute(sql or step.action)
 
+    def load(self, way):
+        if way == ENGINE:
+            with self.engine.connect() as core:
+                return core.exec_driver_sql(LOAD).scalar()
+        return self.node.query(LOAD)[0]["sum"] if way == NODE else self.ways[way].cursor().execute(LOAD).fetchone()[0]
+
     def run(self, program):
         """Returns the positions of the stored writes, and the error that has ended the program."""
-        error = None
+        error, self.loaded = None, 0
         try:
             for number, step in enumerate(program.steps):
                 self.threads[step.thread].submit(self.take, number, step).result()
         except self.errors as raised:
             error = raised
-        for way in self.ways.values() if error or program.stranded else [self.node]:
+        for name in CONNECTIONS if error or program.stranded else ():
             with contextlib.suppress(*self.errors):
-                way.rollback()
-        bits = self.node.query("SELECT sum FROM bits")[0]["sum"]
+                self.ways[name].rollback()
+        for thread in self.threads:
+            with contextlib.suppress(*self.errors):
+                thread.submit(self.node.rollback).result()
+        bits = self.load(NODE)
         stored = {row["number"] for row in self.node.query("SELECT number FROM t")}
         self.node.exec("BEGIN; DELETE FROM t; UPDATE bits SET sum = 0; COMMIT")
         return stored | {bit for bit in range(bits.bit_length()) if bits >> bit & 1}, error
+
+
+def compare_transfer(before, after, seed):
+    program = Transfer(random.Random(seed))
+    context = "\n".join(map(str, [f"transfer {seed}", *program.steps]))
+    (expected, unexpected), (stored, error) = before.run(program), after.run(program)
+    assert unexpected is None, context
+    intrusions = {number for number, step in enumerate(program.steps) if step.action == "intrude"}
+    if not error:
+        assert stored == expected, context
+    elif program.owner == NODE:
+        assert intrusions and stored <= intrusions, context
+    else:
+        assert any(step.way != "first" and step.action != "load" for step in program.steps), context
+    return "a transfer raises" if error else "the same transfer"
 
 
 def compare(folder, first, count):
@@ -147,6 +216,7 @@ def compare(folder, first, count):
     with contextlib.ExitStack() as stack:
         before, after = Machine(dqlitepy, folder, stack), Machine(corrected(), folder, stack)
         for seed in range(first, first + count):
+            outcomes[compare_transfer(before, after, seed)] += 1
             program = Program(random.Random(seed))
             context = "\n".join(map(str, [f"seed {seed}", *program.steps]))
             (expected, unexpected), (stored, error) = before.run(program), after.run(program)
@@ -170,7 +240,7 @@ def test_a_few_programs(tmp_path):
 
 @pytest.mark.long
 def test_many_programs(tmp_path):
-    first, count = map(int, os.environ.get("DQLITEPY_TEST_CORRECTED", f"{chosen_seed(100)} 2000").split())
+    first, count = map(int, os.environ.get("DQLITEPY_TEST_CORRECTED", f"{chosen_seed(100)} 1200").split())
     outcomes = compare(tmp_path, first, count)
     print(outcomes)
-    assert len(outcomes) == 4 and outcomes["same"] > count / 4, outcomes
+    assert len(outcomes) == 6 and outcomes["same"] > count / 4, outcomes

@@ -9,19 +9,22 @@ from typing import Any
 
 from libdqlitepy_corrections import many, mocks
 from libdqlitepy_corrections import node as node_corrections
+from libdqlitepy_corrections.bypass import Bypass
 from libdqlitepy_corrections.node import NodeTransaction, Rows
 from libdqlitepy_corrections.offer import Offer
 from libdqlitepy_corrections.session import Session
 from libdqlitepy_corrections.settings import FOREIGN_KEYS, OF_CONNECTIONS, foreign_keys
+from libdqlitepy_corrections.sharing import Writers
 from libdqlitepy_corrections.sql import Sql, parse
 from libdqlitepy_corrections.values import storable
 
 UNDONE = "an earlier error has ended the transaction: call rollback(), and repeat it"
 _ENDS = frozenset(("COMMIT", "END", "ROLLBACK"))
 _BYPASSED = (
-    "the connection has rolled back, but what this thread has written through the Node since begin() stays stored. "
-    "Write through the connection's cursors, or use node.begin() and node.rollback()"
+    "the connection has rolled back, but what this thread has written through the Node or another connection since begin() "
+    "stays stored. Write through this connection's cursors, or use node.begin() and node.rollback()"
 )
+_ELSEWHERE = "this thread's transaction belongs to another connection: end it with that connection's commit() or rollback()"
 
 
 class Connection:
@@ -33,8 +36,10 @@ class Connection:
     _foreign_keys: int | None = None
     _is_mocked = False
     _busy_timeout: str | None = None
-    _begun_at = 0
-    """The moment at which the session has begun its transaction. It is 0 once the program has ended that."""
+    _has_acted = False
+    """Whether the connection has tried to begin or to write."""
+    _is_unused = True
+    """Whether it has run nothing since its last commit(). The next one can then be meant only for another connection."""
 
     def __init__(self, node: Any, database: str) -> None:
         self.node, self.database, self._closed = node, database, False
@@ -53,7 +58,8 @@ class Connection:
         except Exception as error:
             raise self._dbapi.OperationalError(f"Failed to open database: {error}") from error
         self._session, self._of_node = Session(node, database, self._lock), NodeTransaction(node, database)
-        self._offer = Offer(self._session)
+        self._offer, self._bypass = Offer(self._session), Bypass(state, database)
+        self._writers = Writers()
 
     def begin(self) -> None:
         """Begins a transaction of this connection."""
@@ -72,10 +78,14 @@ class Connection:
                 self._is_failure_known = True
                 raise self._dbapi.OperationalError(f"Failed to commit transaction: {UNDONE}")
             self._end_offer()
-            if not self._target().is_inside():
+            if not (self._target().is_inside() or self._of_node.is_undone()):
+                was_unused, self._is_unused = self._is_unused, True
+                if was_unused and self.node._corrections.has_uncommitted(self.database):
+                    raise self._dbapi.OperationalError(f"Failed to commit transaction: {_ELSEWHERE}")
                 return
             try:
                 self._run(parse("COMMIT"), "COMMIT")
+                self._is_unused = True
             except Exception as error:
                 self._has_failed = self._is_failure_known = True  # the session or the Node has rolled back
                 raise self._dbapi.OperationalError(f"Failed to commit transaction: {error}") from error
@@ -84,7 +94,7 @@ class Connection:
         """Rolls back the transaction. Raises OperationalError if none was begun, because nothing is undone then."""
         self._check_closed()
         with self._lock:
-            if not (self._has_failed or self._offer.is_active or self._target().is_inside()):
+            if not (self._has_failed or self._offer.is_active or self._target().is_inside() or self._of_node.is_undone()):
                 raise self._dbapi.OperationalError("Failed to rollback transaction: no transaction is active")
             self._roll_back_all()
 
@@ -96,10 +106,12 @@ class Connection:
 
     def __exit__(self, kind: object, *_: object) -> None:
         try:
-            if kind is None:
-                self.commit()
-            else:
+            if kind is not None:
                 self._roll_back_all()
+            # A block that has only read has no part in another thread's transaction, and need not wait for it.
+            elif self._has_acted or not self._of_node.keeps_out():
+                self._is_unused = False
+                self.commit()
         finally:
             self.close()
 
@@ -109,7 +121,7 @@ class Connection:
     def _wait_for_node(self) -> None:
         """Call it without the lock, because the thread of node.begin() may use this connection too."""
         # The Node's transaction may be waiting for the session's.
-        if self.node._corrections.transactions and not self._session.is_inside():
+        if self.node._corrections.transactions and not (self._session.is_inside() or self._of_node.is_undone()):
             self._of_node.wait_for_other_thread(self._busy_timeout)
 
     def _end_offer(self) -> None:
@@ -119,16 +131,16 @@ class Connection:
             if self._session.is_inside():
                 self._roll_back()
 
-    def _check_nothing_stays(self, begun_at: int) -> None:
-        """Raises after a rollback that uncorrected dqlitepy would have extended to writes of the Node."""
-        if begun_at and self.node._corrections.has_written_since(self.database, begun_at):
+    def _check_nothing_stays(self, moment: int) -> None:
+        """Raises after a rollback that uncorrected dqlitepy would have extended to this thread's other writes."""
+        if self._bypass.has_written_since(moment):
             raise self._dbapi.OperationalError(f"Failed to rollback transaction: {_BYPASSED}")
 
     def _roll_back_all(self) -> None:
         with self._lock:
-            begun_at = self._begun_at if self._has_failed or self._session.is_inside() else 0
+            begun_at = self._bypass.begun_at if self._has_failed or self._session.is_inside() else 0
             self._roll_back()
-            self._begun_at = 0
+            self._bypass.reset()
             self._check_nothing_stays(begun_at)
 
     def _roll_back(self) -> None:
@@ -139,7 +151,7 @@ class Connection:
             try:
                 if target is self._session and self._session.has_ended():
                     self._session.close()
-                elif target.is_inside():
+                if target.is_inside() or self._of_node.is_undone():
                     self._run_in_turn(parse("ROLLBACK"), "ROLLBACK")
             except Exception as error:
                 if target is self._session:
@@ -151,6 +163,7 @@ class Connection:
 
         `text` is the SQL with its literals. For a change, it may be a Batch.
         """
+        self._is_unused = False
         if sql.only_reads and not sql.needs_rowid:
             with self._lock:
                 # A read outside every transaction changes none of the state that the steps below follow.
@@ -159,30 +172,32 @@ class Connection:
                     self._session.apply_shared()
                     names, rows = self._session.query(text)
                     return names, rows, 0, len(rows)
+        self._has_acted |= sql.needs_turn
         if sql.needs_turn or "COMMIT" in sql.verbs or "END" in sql.verbs:
             self._wait_for_node()
         if not (sql.controls_transaction or "TO" in sql.verbs):
             return self._run_in_turn(sql, text)
         with self._lock:
             is_own, was_inside = self._target() is self._session, self._session.is_inside()
-            if not was_inside and sql.needs_turn:
-                self._begun_at = self.node._corrections.now()
-            begun_at = self._begun_at if is_own else 0
+            if not (was_inside or self._offer.is_active) and sql.needs_turn:
+                self._bypass.reset(self.node._corrections.now())
             result = self._run_in_turn(sql, text)
-            if not self._session.is_inside():
-                self._begun_at = 0
-            if "ROLLBACK" in sql.verbs or "TO" in sql.verbs:
-                self._check_nothing_stays(begun_at)
+            moment = self._bypass.follow(sql) if is_own else 0
+            if not (self._session.is_inside() or self._offer.is_active):
+                self._bypass.reset()
+            self._check_nothing_stays(moment)
             return result
 
     def _run_in_turn(self, sql: Sql, text: str) -> tuple[list[str] | None, Rows, int, int]:
         with self._lock:
             if self._offer.is_active and _ENDS.isdisjoint(sql.verbs) and self._offer.renew(sql):
-                self._offer.forget()
-                if not self._of_node.is_inside():
-                    self._begin_implicitly()
+                self._begin_again()
+            if self._offer.is_lost and self._bypass.ends_savepoint(sql):
+                return None, [], 0, 0  # the savepoint had no changes
             target = self._target()
             was_inside = target.is_inside()
+            if not was_inside and self._of_node.settle_undone(sql):
+                return None, [], 0, 0
             names: list[str] | None = None
             rows: Rows = []
             if self._has_failed and not was_inside and sql.verbs == ["ROLLBACK"]:
@@ -190,8 +205,11 @@ class Connection:
                 return None, [], 0, 0
             is_own = target is self._session
             self._is_implicit &= is_own and was_inside
+            takes_lock = sql.changes and len(sql.verbs) == 1 and not self._session.has_temporary_objects()
             if is_own:
                 self._prepare(sql, is_inside=was_inside)
+                if was_inside or sql.controls_transaction:
+                    self._bypass.check_snapshot(sql, takes_lock=takes_lock)
             try:
                 # A lost transaction would refuse the PRAGMAs, and so could never be rolled back.
                 if is_own and not (was_inside and sql.controls_transaction):
@@ -215,7 +233,16 @@ class Connection:
                 self._has_failed = self._is_failure_known = False
             if is_own:
                 self._publish(sql)
+                self._note_write(sql, was_inside=was_inside, takes_lock=takes_lock)
             return names, rows, rowid, count
+
+    def _note_write(self, sql: Sql, *, was_inside: bool, takes_lock: bool) -> None:
+        if takes_lock and was_inside:
+            self._bypass.note_lock()
+        if sql.writes and not (was_inside or sql.controls_transaction):
+            self.node._corrections.note_write(self.database)
+        elif sql.changes and self._bypass.begun_at:
+            self.node._corrections.note_uncommitted(self.database, self._session)
 
     def _note_failure(self, sql: Sql, text: str, target: Session | NodeTransaction, *, was_inside: bool) -> None:
         is_own = target is self._session
@@ -258,9 +285,25 @@ class Connection:
         return self._foreign_keys
 
     def _begin_implicitly(self) -> None:
+        try:
+            # This BEGIN is not the program's, so it counts as the change that follows.
+            self._of_node.settle_undone(parse("INSERT"))
+        except RuntimeError as error:
+            raise self._dbapi.OperationalError(str(error)) from error
         self.cursor().execute("BEGIN IMMEDIATE")
         # Uncorrected dqlitepy has no such transaction, so the program cannot expect the Node to join it.
-        self._is_implicit, self._foreign_keys, self._begun_at = True, None, 0
+        self._is_implicit, self._foreign_keys = True, None
+        self._bypass.reset()
+
+    def _begin_again(self) -> None:
+        """Replaces a transaction that has lost its offered lock, with its savepoints."""
+        savepoints = self._bypass.savepoints
+        self._offer.forget()
+        if not self._of_node.is_inside():
+            self._begin_implicitly()
+            for name, _ in savepoints:
+                self._session.exec('SAVEPOINT "{}"'.format(name.replace('"', '""')))
+            self._bypass.savepoints = savepoints
 
     def _publish_after_failure(self, sql: Sql) -> None:
         if foreign_keys(sql):
@@ -295,6 +338,11 @@ class Cursor:
         self._check_closed()
         self.connection._check_closed()
         self._rows, self._description, self._rowcount, self._lastrowid = iter(()), None, -1, None
+        if mocks.is_mocked(self.connection.node):  # the mock is younger than this cursor
+            plain = self._dbapi.Cursor(self.connection).execute(operation, parameters)
+            self._description, self._rowcount, self._lastrowid = plain.description, plain.rowcount, plain.lastrowid
+            self._rows = iter(plain.fetchall())
+            return self
         if parameters and isinstance(parameters, Mapping):
             raise self._dbapi.ProgrammingError("the parameters must be a sequence, not a mapping")
         try:
@@ -314,8 +362,9 @@ class Cursor:
 
     def executemany(self, operation: str, seq_of_parameters: Sequence[Sequence[Any]]) -> Cursor:
         """Runs the SQL for each row. The rows before a failed one stay."""
-        # A subclass's execute must see each row.
-        if type(self).execute is not Cursor.execute or not many.suits(operation, seq_of_parameters):
+        # A subclass's execute and a mock must see each row.
+        is_replaced = type(self).execute is not Cursor.execute or mocks.is_mocked(self.connection.node)
+        if is_replaced or not many.suits(operation, seq_of_parameters):
             return super().executemany(operation, seq_of_parameters)  # type: ignore[misc, no-any-return]
         steps = list(many.run(self, operation, seq_of_parameters))
         self._rowcount = sum(count for _, count in steps)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import sys
 import weakref
@@ -13,56 +12,73 @@ from sqlalchemy import event
 from sqlalchemy.exc import InvalidRequestError
 
 from libdqlitepy_corrections.dbapi import UNDONE
+from libdqlitepy_corrections.sharing import SHARED, note_ending, take_ending
 from libdqlitepy_corrections.sql import parse
 
 _AUTOCOMMIT, _SERIALIZABLE = "AUTOCOMMIT", "SERIALIZABLE"
 
 
 class Dialect:
-    """Overrides methods of dqlitepy's class. It notes `_isolation_level` and `_changed_by` on the DB-API connections."""
+    """Overrides methods of dqlitepy's class. It notes `_isolation_level` on the DB-API connections."""
 
     _resolve_type: Callable[[str], Any]
 
     @classmethod
     def engine_created(cls, engine: Any) -> None:
         event.listen(engine, "engine_connect", _watch)
+        event.listen(engine, "commit", note_ending)
+        event.listen(engine, "rollback", note_ending)
 
     def do_execute(self, cursor: Any, statement: str, parameters: Any, context: Any = None) -> None:
-        self._begin(cursor, statement, context)
-        cursor.execute(statement, parameters)
+        self._run(cursor.execute, cursor, statement, parameters, context)
 
     def do_execute_no_params(self, cursor: Any, statement: str, context: Any = None) -> None:
         self.do_execute(cursor, statement, None, context)
 
     def do_executemany(self, cursor: Any, statement: str, parameters: Any, context: Any = None) -> None:
-        self._begin(cursor, statement, context)
-        cursor.executemany(statement, parameters)
+        self._run(cursor.executemany, cursor, statement, parameters, context)
 
     def do_commit(self, dbapi_connection: Any) -> None:
-        connection = _unwrapped(dbapi_connection)
+        connection, core = _unwrapped(dbapi_connection), take_ending()
         if connection._is_mocked:
             return
-        connection._end_offer()
-        # A transaction from node.begin() is not committed here. Only the program ends it.
-        if connection._session.is_inside() or connection._has_failed:
-            try:
-                connection.commit()
-            finally:
-                connection._has_failed = False  # SQLAlchemy demands a rollback() after a failed commit, but does not pass it on
+        # SQLAlchemy demands a rollback() after a failed commit, but does not pass it on. So a failure is forgotten here.
+        with connection._lock:
+            writers = connection._writers
+            if core in writers.losers:
+                writers.losers.discard(core)
+                raise connection._dbapi.OperationalError(SHARED)
+            connection._end_offer()
+            # A transaction from node.begin() is not committed here. Only the program ends it.
+            if connection._session.is_inside() or connection._has_failed:
+                try:
+                    connection.commit()
+                except BaseException:
+                    writers.note_rollback(core)
+                    raise
+                finally:
+                    connection._has_failed = False
+            writers.note_commit()
 
     def do_rollback(self, dbapi_connection: Any) -> None:
-        connection = _unwrapped(dbapi_connection)
+        connection, core = _unwrapped(dbapi_connection), take_ending()
         if connection._is_mocked:
             return
-        changed_by = vars(connection).pop("_changed_by", None)
-        is_collected = changed_by and changed_by() is None  # the pool takes back a collected Connection or Session
-        # These two exceptions leave a block without a failure, so nothing else tells the user.
-        if is_collected or isinstance(sys.exc_info()[1], SystemExit | GeneratorExit):
-            connection._session.report_changes()
-        connection._has_failed = False
-        connection._offer.forget()
-        if connection._session.is_inside():
-            connection.rollback()
+        with connection._lock:
+            writers = connection._writers
+            if core is not None:
+                writers.losers.discard(core)
+            if writers.are_others(core, dbapi_connection):
+                return
+            # The pool takes back a collected Connection or Session, and these two exceptions leave a block without a failure.
+            # So nothing else tells the user.
+            if writers.has_collected() or isinstance(sys.exc_info()[1], SystemExit | GeneratorExit):
+                connection._session.report_changes()
+            writers.note_rollback(core)
+            connection._has_failed = False
+            connection._offer.forget()
+            if connection._session.is_inside():
+                connection.rollback()
 
     def get_isolation_level_values(self, dbapi_connection: Any) -> list[str]:
         return [_SERIALIZABLE, _AUTOCOMMIT]
@@ -99,22 +115,35 @@ class Dialect:
             for _, name, kind, required, value, key in columns
         ]
 
-    def _begin(self, cursor: Any, statement: str, context: Any) -> None:
-        if cursor._is_mocked:
+    def _run(self, method: Callable[[str, Any], object], cursor: Any, statement: str, parameters: Any, context: Any) -> None:
+        if cursor._is_mocked or not _begins(statement):
+            method(statement, parameters)
             return
-        connection = cursor.connection
-        with contextlib.suppress(ValueError):  # the cursor reports a text that cannot be parsed
-            sql = parse(statement)
-            if not (sql.changes and not sql.controls_transaction) and sql.verbs != ["SAVEPOINT"]:
-                return
-            if context is not None:
-                connection._changed_by = weakref.ref(context.root_connection)
-            if connection._offer.is_active or connection._target().is_inside() or self.detect_autocommit_setting(connection):
-                return
-            if connection._has_failed:
-                # The second half of a transaction must not begin a new one.
-                raise connection._dbapi.OperationalError(UNDONE)
-            connection._begin_implicitly()
+        connection, core = cursor.connection, context and context.root_connection
+        # Another thread that shares the connection must not end the transaction between these steps.
+        with connection._lock:
+            if core in connection._writers.losers:
+                raise connection._dbapi.OperationalError(SHARED)
+            self._begin(connection)
+            if core is not None and (connection._offer.is_active or connection._session.is_inside()):
+                connection._writers.add(core)
+            method(statement, parameters)
+
+    def _begin(self, connection: Any) -> None:
+        if connection._offer.is_active or connection._target().is_inside() or self.detect_autocommit_setting(connection):
+            return
+        if connection._has_failed:
+            # The second half of a transaction must not begin a new one.
+            raise connection._dbapi.OperationalError(UNDONE)
+        connection._begin_implicitly()
+
+
+def _begins(statement: str) -> bool:
+    try:
+        sql = parse(statement)
+    except ValueError:  # the cursor reports a text that cannot be parsed
+        return False
+    return (sql.changes and not sql.controls_transaction) or sql.verbs == ["SAVEPOINT"]
 
 
 def correct(module: Any) -> None:
@@ -139,7 +168,8 @@ def _close(reference: Any, older: BaseException | None) -> None:
     if (core := reference()) is None:
         return
     # A Session has rolled back by now.
-    has_changes = core.in_transaction() and not core.invalidated and _unwrapped(core.connection)._session.has_changes
+    ours = _unwrapped(core.connection) if core.in_transaction() and not core.invalidated else None
+    has_changes = ours is not None and ours._session.has_changes and not ours._writers.are_others(core)
     type(core).close(core)
     error = sys.exc_info()[1]
     if has_changes and (error in (None, older) or (isinstance(error, SystemExit) and not error.code)):

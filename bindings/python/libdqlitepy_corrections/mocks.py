@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Sequence
 from types import FunctionType
 from typing import Any
@@ -12,9 +13,17 @@ from libdqlitepy_corrections.values import storable
 
 
 def is_mocked(node: Any) -> bool:
-    """Other wrappers of a real Node's methods do not count, because their program needs its transactions."""
+    """Spies and other wrappers of a real Node's methods do not count, because their program needs its transactions."""
     is_real = type(getattr(node, "_corrections", None)) is State
-    return not is_real or hasattr(node.exec, "assert_called") or hasattr(node.query, "assert_called")
+    return not is_real or _replaces(node.exec) or _replaces(node.query)
+
+
+def _replaces(method: Any) -> bool:
+    if not hasattr(method, "assert_called"):
+        return False
+    # A mock with `wraps` calls the real method, unless it has been given an outcome of its own.
+    is_spy = getattr(method, "_mock_wraps", None) is not None and method.side_effect is None
+    return not (is_spy and method._mock_return_value is getattr(sys.modules.get("unittest.mock"), "DEFAULT", None))
 
 
 def allow(dbapi: Any, their_connection: Any, their_cursor: Any) -> None:

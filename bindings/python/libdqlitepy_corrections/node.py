@@ -25,13 +25,14 @@ from libdqlitepy_corrections.turns import Begun, Turns
 Rows = list[tuple[Any, ...]]
 
 _SQL_ERRORS = 1000  # DQLITEPY_SQL
-_BUSY, _BUSY_SNAPSHOT = 5, 517
+_ABORT, _BUSY, _BUSY_SNAPSHOT = 4, 5, 517
 _BUSY_TIMEOUT_MS = 10_000  # a session's default
 _REPLAY_LIMIT = 1 << 20  # DQLITEPY_REPLAY_LIMIT
 _CONFLICT = (
     "The rows that this transaction has read may have changed since: roll back, and repeat it. "
     'A transaction that begins with the statement "BEGIN IMMEDIATE" keeps other writers out'
 )
+_UNDONE = "another thread has rolled back the transaction of this thread's node.begin(): call node.rollback(), and repeat it"
 # These patterns let most texts skip the parser. The blanks exclude line ends, because many line ends in a row would otherwise
 # take quadratic time. They search the text in capitals, after a semicolon, which is many times as fast as IGNORECASE and \A.
 _START = r"[;/)\n\ufeff][^\S\n]*"
@@ -77,11 +78,13 @@ class State:
         """The databases in which that transaction has changes."""
         self.rolled_back: set[tuple[int, str | None]] = set()
         """The databases in which a failed COMMIT was rolled back. The program's own ROLLBACK may still follow."""
+        self.undone: set[tuple[threading.Thread, str | None]] = set()
+        """The threads whose transaction another one has rolled back, and which have not learnt of that by ending it."""
         self.selection = threading.Lock()
         """Keeps `database` equal to the library's choice."""
         self.pragmas: dict[str | None, dict[str, str]] = {}
         self.settings, self.spares = Settings({}), Spares()
-        self._inserters = threading.local()
+        self._inserters, self._changers = threading.local(), threading.local()
         self._writers, self._clock = threading.local(), itertools.count(1)
         _states.add(self)
 
@@ -96,11 +99,20 @@ class State:
         """Returns a number that grows with each call."""
         return next(self._clock)
 
-    def note_write(self) -> None:
-        vars(self._writers)[str(self.database)] = self.now()
+    def note_write(self, database: str | None) -> None:
+        """Call it for a write of the Node, or one of a connection without a transaction."""
+        vars(self._writers)[str(database)] = self.now()
+
+    def note_uncommitted(self, database: str, session: object) -> None:
+        vars(self._changers)[database] = weakref.ref(session)
+
+    def has_uncommitted(self, database: str) -> bool:
+        """Returns true if this thread has changed rows after a connection's begin(), and that transaction is still open."""
+        session = (reference := vars(self._changers).get(database)) and reference()
+        return bool(session and session.has_changes and session.is_inside())
 
     def has_written_since(self, database: str, moment: int) -> bool:
-        """Returns true if this thread has written through the Node since `now` has returned `moment`."""
+        """Returns true if this thread has made such a write since `now` has returned `moment`."""
         return bool(vars(self._writers).get(database, 0) > moment)
 
     def busy_seconds(self, database: str | None, own: str | None = None) -> float:
@@ -116,6 +128,21 @@ class State:
             raise RuntimeError(
                 "last_insert_rowid() cannot see an INSERT of another connection or the node: use cursor.lastrowid"
             )
+
+    def is_undone(self, database: str | None) -> bool:
+        return bool(self.undone) and (threading.current_thread(), database) in self.undone
+
+    def settle_undone(self, node: Any, database: str | None, sql: Sql) -> bool:
+        """Refuses the second half of an undone transaction. Returns true for its ROLLBACK, which must end no other one."""
+        commits = sql.verbs in (["COMMIT"], ["END"])
+        if commits or sql.verbs[:1] in (["ROLLBACK"], ["BEGIN"]):
+            self.undone.discard((threading.current_thread(), database))
+            if not commits:
+                return sql.verbs == ["ROLLBACK"]
+            self.rolled_back.add((threading.get_ident(), database))
+        if sql.writes or sql.controls_transaction:
+            raise self.error(node, _UNDONE, _ABORT)
+        return False
 
     def report_changes(self) -> None:
         """Tells the user about transactions of the Node that nobody will commit."""
@@ -134,10 +161,10 @@ class State:
                 _explain_conflict(node, error)
                 raise
 
-    def locked(self, node: Any, message: str) -> Exception:
-        """Returns the error that dqlitepy raises for a locked database."""
+    def error(self, node: Any, message: str, code: int = _BUSY) -> Exception:
+        """Returns the error that dqlitepy raises for SQLite's `code`."""
         errors = importlib.import_module(self._module.handle_c_errors.__module__)
-        error: Exception = errors.NodeError(_SQL_ERRORS + _BUSY, "dqlitepy_node_exec", message, node.id, node.address)
+        error: Exception = errors.NodeError(_SQL_ERRORS + code, "dqlitepy_node_exec", message, node.id, node.address)
         return error
 
 
@@ -166,11 +193,21 @@ class NodeTransaction:
         begun = self._state.transactions.get(self._database)
         return begun is not None and begun.thread is threading.current_thread()
 
+    def keeps_out(self) -> bool:
+        return self._state.turns.holder(self._database) is not None
+
+    def is_undone(self) -> bool:
+        """Ask after `is_inside`, because another thread may roll back between the two."""
+        return bool(self._state.is_undone(self._database))
+
+    def settle_undone(self, sql: Sql) -> bool:
+        return self.is_undone() and bool(self._state.settle_undone(self._node, self._database, sql))
+
     def wait_for_other_thread(self, busy_timeout: str | None) -> None:
         """Waits for the end of another thread's transaction, which the program may expect this call to join."""
         begun = self._state.transactions.get(self._database)
         if begun and begun.is_foreign() and not begun.ended.wait(self._state.busy_seconds(self._database, busy_timeout)):
-            raise self._state.locked(self._node, begun.refusal())
+            raise self._state.error(self._node, begun.refusal())
 
     def check_none_elsewhere(self) -> None:
         """Refuses a change that the program expects node.rollback() to undo."""
@@ -185,6 +222,7 @@ class NodeTransaction:
         with self._node._lock:
             self._check_database()
             if isinstance(sql, batches.Batch):
+                self.settle_undone(parse(sql.text))
                 return sql.run(self._node._lib.dqlitepy_node_exec_batch, self._node._handle, self._check_batch, self._rowid)
             changes: tuple[int, int] = self._node.exec(sql)
             return changes
@@ -302,13 +340,15 @@ def _follow(call: Any, node: Any, sql: str) -> Any:
 
     def in_turn(holder: Begun | None) -> Any:
         if holder:
-            raise state.locked(node, holder.refusal())
+            raise state.error(node, holder.refusal())
         if state.database != database:
-            raise state.locked(node, f"database is locked, and the node has left {database!r} while this call has waited")
+            raise state.error(node, f"database is locked, and the node has left {database!r} while this call has waited")
         return _run(call, node, sql)
 
     with node._lock:
         database = state.database
+        if state.is_undone(database) and state.settle_undone(node, database, parse(sql.partition("\0")[0])):
+            return (0, 0) if call is state.originals[0] else []
         if (state.turns.waiting or state.turns.holder(database)) and parse(sql.partition("\0")[0]).needs_turn:
             return state.turns.run(database, state.busy_seconds(database), in_turn)
         return _run(call, node, sql)
@@ -336,14 +376,14 @@ def _run(call: Any, node: Any, sql: str) -> Any:
         result = _note_transaction_after(call, node, sql, parsed)
     except Exception:
         if ";" in sql and len((script := parse(sql.partition("\0")[0])).verbs) > 1 and script.writes:
-            state.note_write()
+            state.note_write(state.database)
         with contextlib.suppress(Exception):
             publish_foreign_keys()  # a failed script may already have set foreign_keys
         raise
     # Only a text that may be a read is worth the parser's time.
     is_plain_exec = call is run and "PRAGMA" not in parsed.verbs
     if _MAY_WRITE.search(capitals) and (is_plain_exec or parse(sql.partition("\0")[0]).writes):
-        state.note_write()
+        state.note_write(state.database)
     if _MAY_INSERT.search(capitals):
         state.note_insert(state.database, state)
     if state.database in state.transactions and _MAY_CHANGE.search(capitals):
@@ -375,9 +415,9 @@ def _note_transaction_after(call: Any, node: Any, sql: str, parsed: Sql) -> Any:
             error.args = (f"{error}. End a connection's transaction with that connection's commit() or rollback()",)
         raise
     if verbs in (["BEGIN"], ["COMMIT"], ["END"], ["ROLLBACK"]):
-        _note(state, is_inside=verbs == ["BEGIN"])
+        _note(state, is_inside=verbs == ["BEGIN"], is_committed="ROLLBACK" not in verbs)
     elif verbs:
-        _ask(node)
+        _ask(node, is_committed="ROLLBACK" not in verbs)
     return result
 
 
@@ -407,17 +447,22 @@ def _without_lock(node: Any) -> Any:
     return SimpleNamespace(**{**vars(node), "_lock": contextlib.nullcontext()})
 
 
-def _note(state: State, *, is_inside: bool) -> None:
+def _note(state: State, *, is_inside: bool, is_committed: bool = False) -> None:
     if is_inside:
         state.transactions.setdefault(state.database, Begun(state.starts))
-    elif begun := state.transactions.pop(state.database, None):
+    elif begun := state.transactions.get(state.database):
+        # This comes first, because the owner's connections look without the node's lock.
+        if not is_committed and state.turns.holder(state.database):
+            state.undone.difference_update([it for it in state.undone.copy() if not it[0].is_alive()])
+            state.undone.add((begun.thread, state.database))
+        del state.transactions[state.database]
         state.changed.discard(state.database)
         begun.ended.set()
         state.turns.wake()
 
 
-def _ask(node: Any) -> None:
+def _ask(node: Any, *, is_committed: bool = False) -> None:
     """Finds out whether a script or a failure has left a transaction open, by trying BEGIN. Other errors prove nothing."""
     code = _try(node, b"BEGIN; ROLLBACK")
     if code in (0, _SQL_ERRORS + 1):
-        _note(node._corrections, is_inside=code != 0)
+        _note(node._corrections, is_inside=code != 0, is_committed=is_committed)

@@ -24,7 +24,7 @@ class Offer:
         self.forget()
 
     def forget(self) -> None:
-        self.is_active = self._is_lost = self._has_read = False
+        self.is_active = self.is_lost = self._has_read = False
 
     def make(self, text: str) -> None:
         """Call it after a change has failed. The library declines if another one has succeeded."""
@@ -37,14 +37,14 @@ class Offer:
     def renew(self, sql: Sql) -> bool:
         """Call it before each statement while the offer is active. Rolls back if the lock is lost.
 
-        Returns true if `sql` then needs a new transaction. Raises instead if rows were read since the failure.
+        Returns true if `sql` then needs a new transaction. Raises instead if rows were read under the lost lock.
         """
-        if not self._is_lost and not self._session.offer_lock():
-            self._is_lost = True
+        if not self.is_lost and not self._session.offer_lock():
+            self.is_lost = True
             if self._session.is_inside():
                 self._session.exec("ROLLBACK")
         if not sql.needs_turn:
-            self._has_read |= sql.is_query
-        elif self._is_lost and self._has_read:
+            self._has_read |= sql.is_query and not self.is_lost
+        elif self.is_lost and self._has_read:
             raise RuntimeError(_LOCK_LOST)
-        return self._is_lost and sql.needs_turn
+        return self.is_lost and sql.needs_turn

@@ -14,6 +14,7 @@ from libdqlitepy_corrections.results import Reader
 # From dqlitepy.h.
 _STATE_TRANSACTION, _STATE_TEMPORARY, _STATE_COUNTERS = 1, 2, 4
 _FOREIGN_KEYS_FIXED = 5
+_ADVICE_FOR_C = "use prepare with the offset of the rest for scripts"
 
 # A node serves 1,000 clients, or a quarter of the process's descriptors. Idle connections may take half of that.
 _MOST_OPEN, _DESCRIPTORS_FOR_EACH = 500, 8
@@ -61,7 +62,11 @@ class Session:
     def query(self, sql: str) -> tuple[list[str], Rows]:
         code, result = self._reader.read(self._lib.dqlitepy_session_query_pickle, self._connected(), sql)
         if code:
-            self._check(code)
+            try:
+                self._check(code)
+            except Exception as error:
+                error.args = (str(error).replace(_ADVICE_FOR_C, "execute each statement by itself"),)
+                raise
         return result  # type: ignore[no-any-return]
 
     def apply_shared(self) -> None:
@@ -81,6 +86,9 @@ class Session:
         """Saves the session's PRAGMAs. Call it after each statement that may change them: a stopped node cannot be asked."""
         if report := self._report():
             self._settings = None if report[0] & _STATE_TEMPORARY else report[1]
+
+    def has_temporary_objects(self) -> bool:
+        return self._settings is None
 
     def has_ended(self) -> bool:
         """Returns true if the node has stopped since the session was opened."""

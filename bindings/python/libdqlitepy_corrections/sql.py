@@ -56,6 +56,10 @@ class Sql:
         """The word that says what each statement does. It is "TO" for ROLLBACK TO, which ends no transaction."""
         self.changes = not _CHANGES.isdisjoint(self.verbs)
         self.controls_transaction = not _CONTROLS.isdisjoint(self.verbs)
+        self.uses_database = not (_CONTROLS | {"TO"}).issuperset(self.verbs)
+        """Whether the text does more than begin or end transactions and savepoints."""
+        self.savepoints = list(map(_savepoint, statements, self.verbs))
+        """The savepoint that each statement names, in capitals and without quotes, or an empty text."""
         self.inserts = not _INSERTS.isdisjoint(self.verbs)
         self.pragmas = [pair for words in statements if words[0] == "PRAGMA" and (pair := _assignment(words))]
         """The name and the value of each PRAGMA that has one, in capitals."""
@@ -141,6 +145,14 @@ def _placeholders(words: list[str]) -> list[str]:
     if words[0] == "EXPLAIN" or words[:2] == ["CREATE", "VIRTUAL"]:
         return []
     return [word for word in words if word[0] in "?$" or (word[0] in ":@#" and len(word) > 1)]
+
+
+def _savepoint(words: list[str], verb: str) -> str:
+    if verb not in ("SAVEPOINT", "RELEASE", "TO"):
+        return ""
+    rest = words[words.index(verb) + 1 :]
+    name = "".join(rest[1:] if len(rest) > 1 and rest[0] == "SAVEPOINT" else rest)
+    return name[1:-1].replace(name[0] * 2, name[0]) if name.startswith(("'", '"', "`", "[")) else name
 
 
 def _assignment(words: list[str]) -> tuple[str, str] | None:

@@ -27,7 +27,7 @@ class Begun:
     def refusal(self) -> str:
         return (
             f"database is locked by the node.begin() of the thread {self.thread.name!r}, which this thread cannot join. "
-            "End that transaction with node.commit() or node.rollback(). "
+            "Try again when that transaction has ended. "
             "To pass a transaction between threads, use one connection for all of it"
         )
 
