@@ -1,4 +1,4 @@
-"""An open connection stays with its cluster and with those that have got its data, and refuses another one at the same addresses."""
+"""An open connection stays with its cluster and those that have got its data, and refuses another one at the same addresses."""
 
 import contextlib
 import shutil

@@ -72,7 +72,9 @@ class Host:
         return self.node("total('node_served_requests')")
 
     def command(self, name, *arguments):
-        done = subprocess.run([PROGRAM, name, self.address, *arguments], capture_output=True, text=True, timeout=120, check=True)
+        done = subprocess.run(
+            [PROGRAM, name, self.address, *arguments], capture_output=True, text=True, timeout=120, check=True
+        )
         return done.stdout
 
     def lines(self):
@@ -254,7 +256,9 @@ def test_statements_counts_the_reads_of_idle_and_of_ended_workers(host):
     host.node(f"one({sql!r})")
     wait_until(lambda: host.lines()[masked]["calls"] == 51, 30, host.lines)
 
-    script = f"import libdqlitepy; c = libdqlitepy.open('app', **{host.keys}); [c.execute({sql!r}).fetchall() for _ in range(9)]"
+    script = (
+        f"import libdqlitepy; c = libdqlitepy.open('app', **{host.keys}); [c.execute({sql!r}).fetchall() for _ in range(9)]"
+    )
     subprocess.run([sys.executable, "-c", script], timeout=120, check=True)
     wait_until(lambda: (host.lines()[masked]["calls"], host.lines()[masked]["rows"]) == (60, 180), 30, host.lines)
     assert "secret" not in str(host.lines())
