@@ -1682,11 +1682,12 @@ int dqlitepy_statement_parameter_name(dqlitepy_handle statement, int index, char
  *
  * SQLite takes `$2`, `:2` and `@2` for names, and gives them their indexes in the order of their first appearance. So in
  * `SET a = $2 WHERE id = $1`, index 1 is `$2`. A driver calls this function before it binds its caller's sequence by index.
- * Requests, and the functions that take SQL together with values, make this check themselves. Since 0.11.0.
+ * Requests, and the functions that take SQL together with values, make this check themselves.
  *
  * @param statement the statement
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID (such names first appear in another order than their numbers)
+ * @since 0.11.0
  */
 int dqlitepy_statement_check_order(dqlitepy_handle statement);
 
@@ -1847,7 +1848,7 @@ int dqlitepy_statement_exec(dqlitepy_handle statement,
 
 /**
  * Tells whether the statement's last dqlitepy_statement_exec has reported a rowid. Only the value 0 needs this question, because a
- * row can have that rowid. Since 0.11.0.
+ * row can have that rowid.
  *
  * @param statement the statement
  * @param has_id_out receives 1 if that call has inserted a row that has a rowid, and otherwise 0
@@ -2228,7 +2229,7 @@ int dqlitepy_session_resume(dqlitepy_handle session,
                             const char *saved);
 
 /**
- * Returns the id of the cluster that a session has used, for dqlitepy_session_set_used_cluster. Since 0.11.0.
+ * Returns the id of the cluster that a session has used, for dqlitepy_session_set_used_cluster.
  *
  * @param session the session
  * @param id_out receives the id, which the caller frees with dqlitepy_free. It receives NULL on failure, until the session has
@@ -2240,7 +2241,7 @@ int dqlitepy_session_used_cluster(dqlitepy_handle session,
                                   char **id_out);
 
 /**
- * Lets a session accept only the given cluster, and those that were recovered or restored from it. Since 0.11.0.
+ * Lets a session accept only the given cluster, and those that were recovered or restored from it.
  *
  * A pool calls this before a session's first statement, so that no new session follows another project that has taken the
  * addresses. A session that has used a cluster stays with that one. dqlitepy_session_open_addresses connects at once, so give it
@@ -4263,7 +4264,7 @@ int dqlitepy_remove_log_callback(unsigned int wait_ms);
 
 /**
  * Makes the library write its warnings and errors to stderr, one line each. A driver should call this function, because its users
- * would otherwise miss faults such as an expiring certificate. Since 0.11.0.
+ * would otherwise miss faults such as an expiring certificate.
  *
  * A process prints nothing once it has called dqlitepy_set_log_callback or dqlitepy_remove_log_callback, whether before or after
  * this call. A forked child prints again. A line is dropped if stderr has no room for half a second.
@@ -4272,6 +4273,7 @@ int dqlitepy_remove_log_callback(unsigned int wait_ms);
  *   stderr, and opened a file of its own. Other values are for a runtime that sets this flag on stderr, as Node.js does
  * @note Does not block, and starts no thread before the first line.
  * @return DQLITEPY_OK
+ * @since 0.11.0
  */
 int dqlitepy_print_warnings(int is_reserved);
 

@@ -31,7 +31,6 @@ mod statements;
 mod status;
 mod sys;
 mod temporary_files;
-mod time_zone;
 #[cfg(test)]
 mod undo_tests;
 pub(crate) mod visit;

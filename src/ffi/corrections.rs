@@ -25,6 +25,7 @@ use crate::render::Pickle;
 /// # Safety
 /// `sql` is NULL or a NUL-terminated string, `values` is as for dqlitepy_queue_session_exec_batch, and `rows_affected_out` is NULL
 /// or writable.
+/// @since 0.11.0
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_node_exec_batch(
     handle: dqlitepy_handle,
@@ -34,22 +35,27 @@ pub unsafe extern "C" fn dqlitepy_node_exec_batch(
     sets: u64,
     rows_affected_out: *mut i64,
 ) -> c_int {
-    // SAFETY: the caller's promise.
-    let out = unsafe { args::optional_out(rows_affected_out) };
-    guard_on(handle, || {
-        // SAFETY: the caller's promise.
-        let sql = unsafe { args::text(sql, "sql") }?;
-        // SAFETY: the caller's promise.
-        let values = unsafe { args::list(values, columns.saturating_mul(sets), "values") }?;
-        let width = c_int::try_from(columns).ok().filter(|width| *width > 0);
-        let width = width.ok_or_else(|| Error::invalid(format!("a set cannot have {columns} values")))?;
-        // SAFETY: the caller's promise.
-        let read = |(value, at)| unsafe { args::value(value, at) };
-        let values = memory::collect(values.iter().zip((1..=width).cycle()).map(read), "values")?;
-        let sets = memory::collect(values.chunks(width as usize).map(Ok), "sets of values")?;
-        args::set(out, object::<Node>(handle)?.exec_batch(sql, &sets)?);
-        Ok(())
-    })
+    guard_on(
+        handle,
+        with(
+            // SAFETY: the caller's promise.
+            Ok(unsafe { args::optional_out(rows_affected_out) }),
+            |out| {
+                // SAFETY: the caller's promise.
+                let sql = unsafe { args::text(sql, "sql") }?;
+                // SAFETY: the caller's promise.
+                let values = unsafe { args::list(values, columns.saturating_mul(sets), "values") }?;
+                let width = c_int::try_from(columns).ok().filter(|width| *width > 0);
+                let width = width.ok_or_else(|| Error::invalid(format!("a set cannot have {columns} values")))?;
+                // SAFETY: the caller's promise.
+                let read = |(value, at)| unsafe { args::value(value, at) };
+                let values = memory::collect(values.iter().zip((1..=width).cycle()).map(read), "values")?;
+                let sets = memory::collect(values.chunks(width as usize).map(Ok), "sets of values")?;
+                args::set(out, object::<Node>(handle)?.exec_batch(sql, &sets)?);
+                Ok(())
+            },
+        ),
+    )
 }
 
 /// Like dqlitepy_node_exec_batch, on a session. It runs as dqlitepy_statement_exec_batch, so it needs no open transaction.
@@ -65,6 +71,7 @@ pub unsafe extern "C" fn dqlitepy_node_exec_batch(
 ///
 /// # Safety
 /// As for dqlitepy_node_exec_batch.
+/// @since 0.11.0
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_session_exec_batch(
     session: dqlitepy_handle,
@@ -74,16 +81,21 @@ pub unsafe extern "C" fn dqlitepy_session_exec_batch(
     sets: u64,
     rows_affected_out: *mut i64,
 ) -> c_int {
-    // SAFETY: the caller's promise.
-    let out = unsafe { args::optional_out(rows_affected_out) };
-    guard_on(session, || {
-        let session = object::<SharedSession>(session)?;
-        // SAFETY: the caller's promise.
-        if let (_, Some(bound)) = unsafe { text_and_values(&session, sql, -1, values, columns, sets) }? {
-            args::set(out, bound.exec_batch()?);
-        }
-        Ok(())
-    })
+    guard_on(
+        session,
+        with(
+            // SAFETY: the caller's promise.
+            Ok(unsafe { args::optional_out(rows_affected_out) }),
+            |out| {
+                let session = object::<SharedSession>(session)?;
+                // SAFETY: the caller's promise.
+                if let (_, Some(bound)) = unsafe { text_and_values(&session, sql, -1, values, columns, sets) }? {
+                    args::set(out, bound.exec_batch()?);
+                }
+                Ok(())
+            },
+        ),
+    )
 }
 
 /// Like dqlitepy_node_query, with a pickle in place of JSON. Python's `pickle.loads` makes the same list of dictionaries of it as
@@ -98,6 +110,7 @@ pub unsafe extern "C" fn dqlitepy_session_exec_batch(
 ///
 /// # Safety
 /// `sql` is NULL or a NUL-terminated string, `pickle_out` and `size_out` are NULL or writable.
+/// @since 0.11.0
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_node_query_pickle(
     handle: dqlitepy_handle,
@@ -105,12 +118,14 @@ pub unsafe extern "C" fn dqlitepy_node_query_pickle(
     pickle_out: *mut *mut c_char,
     size_out: *mut u64,
 ) -> c_int {
-    // SAFETY: the caller's promise.
-    unsafe {
-        export(handle, sql, pickle_out, size_out, |sql| {
-            object::<Node>(handle)?.query_pickle(sql)
-        })
-    }
+    guard_on(
+        handle,
+        with(
+            // SAFETY: the caller's promise.
+            unsafe { arguments(sql, pickle_out, size_out) },
+            |(sql, out, size)| export(sql, object::<Node>(handle)?.query_pickle(sql)?, out, size),
+        ),
+    )
 }
 
 /// Like dqlitepy_node_query_pickle, on a session. The pickle is a pair: the list of the columns' names, and a list with a tuple
@@ -125,6 +140,7 @@ pub unsafe extern "C" fn dqlitepy_node_query_pickle(
 ///
 /// # Safety
 /// `sql` is NULL or a NUL-terminated string, `pickle_out` and `size_out` are NULL or writable.
+/// @since 0.11.0
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_session_query_pickle(
     session: dqlitepy_handle,
@@ -132,51 +148,54 @@ pub unsafe extern "C" fn dqlitepy_session_query_pickle(
     pickle_out: *mut *mut c_char,
     size_out: *mut u64,
 ) -> c_int {
-    let query = |sql: &str| {
-        let rows = object::<SharedSession>(session)?.query(sql)?;
-        let mut pickle = rows.look(|part| Ok(Pickle::of_tuples(part.names().iter().map(|it| it.as_bytes()))))?;
-        let mut next = Next::Row;
-        while next == Next::Row && pickle.is_whole() {
-            (_, next) = rows.fetch(usize::MAX, &mut |_, column, value| pickle.add_to_tuple(column, value))?;
-        }
-        rows.close()?;
-        pickle.finish().ok_or_else(|| no_room(sql))
-    };
-    // SAFETY: the caller's promise.
-    unsafe { export(session, sql, pickle_out, size_out, query) }
+    guard_on(
+        session,
+        with(
+            // SAFETY: the caller's promise.
+            unsafe { arguments(sql, pickle_out, size_out) },
+            |(sql, out, size)| {
+                let rows = object::<SharedSession>(session)?.query(sql)?;
+                let mut pickle =
+                    rows.look(|part| Ok(Pickle::of_tuples(part.names().iter().map(|it| it.as_bytes()))))?;
+                let mut next = Next::Row;
+                while next == Next::Row && pickle.is_whole() {
+                    (_, next) = rows.fetch(usize::MAX, &mut |_, column, value| pickle.add_to_tuple(column, value))?;
+                }
+                rows.close()?;
+                export(sql, pickle.finish().ok_or_else(|| no_room(sql))?, out, size)
+            },
+        ),
+    )
 }
 
+/// Clears the outputs of a query, and borrows them with its text.
+///
 /// # Safety
 /// As for the exported functions.
-unsafe fn export(
-    handle: dqlitepy_handle,
+unsafe fn arguments<'a>(
     sql: *const c_char,
     pickle_out: *mut *mut c_char,
     size_out: *mut u64,
-    query: impl FnOnce(&str) -> Result<Vec<u8>>,
-) -> c_int {
+) -> Result<(&'a str, &'a mut *mut c_char, &'a mut u64)> {
     // SAFETY: the caller's promise.
-    let (out, size) = unsafe {
-        (
+    unsafe {
+        let (out, size) = (
             args::out_text(pickle_out, "pickle_out"),
             args::out(size_out, "size_out"),
-        )
-    };
-    guard_on(
-        handle,
-        with(out, |out| {
-            // SAFETY: the caller's promise.
-            let (size, sql) = (size?, unsafe { args::text(sql, "sql") }?);
-            let pickle = query(sql)?;
-            let length = pickle.len() as u64;
-            *out = alloc::into_block(pickle);
-            if out.is_null() {
-                return Err(no_room(sql));
-            }
-            *size = length;
-            Ok(())
-        }),
-    )
+        );
+        let (out, size) = (out?, size?);
+        Ok((args::text(sql, "sql")?, out, size))
+    }
+}
+
+fn export(sql: &str, pickle: Vec<u8>, out: &mut *mut c_char, size: &mut u64) -> Result<()> {
+    let length = pickle.len() as u64;
+    *out = alloc::into_block(pickle);
+    if out.is_null() {
+        return Err(no_room(sql));
+    }
+    *size = length;
+    Ok(())
 }
 
 fn no_room(sql: &str) -> Error {

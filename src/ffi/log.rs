@@ -87,7 +87,7 @@ pub extern "C" fn dqlitepy_remove_log_callback(wait_ms: c_uint) -> c_int {
 }
 
 /// Makes the library write its warnings and errors to stderr, one line each. A driver should call this function, because its users
-/// would otherwise miss faults such as an expiring certificate. Since 0.11.0.
+/// would otherwise miss faults such as an expiring certificate.
 ///
 /// A process prints nothing once it has called dqlitepy_set_log_callback or dqlitepy_remove_log_callback, whether before or after
 /// this call. A forked child prints again. A line is dropped if stderr has no room for half a second.
@@ -96,6 +96,7 @@ pub extern "C" fn dqlitepy_remove_log_callback(wait_ms: c_uint) -> c_int {
 ///   stderr, and opened a file of its own. Other values are for a runtime that sets this flag on stderr, as Node.js does
 /// @note Does not block, and starts no thread before the first line.
 /// @return DQLITEPY_OK
+/// @since 0.11.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_print_warnings(is_reserved: c_int) -> c_int {
     guard_always(|| {

@@ -114,7 +114,7 @@ pub unsafe extern "C" fn dqlitepy_session_resume(session: dqlitepy_handle, saved
     })
 }
 
-/// Returns the id of the cluster that a session has used, for dqlitepy_session_set_used_cluster. Since 0.11.0.
+/// Returns the id of the cluster that a session has used, for dqlitepy_session_set_used_cluster.
 ///
 /// @param session the session
 /// @param id_out receives the id, which the caller frees with dqlitepy_free. It receives NULL on failure, until the session has
@@ -124,6 +124,7 @@ pub unsafe extern "C" fn dqlitepy_session_resume(session: dqlitepy_handle, saved
 ///
 /// # Safety
 /// `id_out` is NULL or writable.
+/// @since 0.11.0
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_session_used_cluster(session: dqlitepy_handle, id_out: *mut *mut c_char) -> c_int {
     guard_always_on(session, || {
@@ -137,7 +138,7 @@ pub unsafe extern "C" fn dqlitepy_session_used_cluster(session: dqlitepy_handle,
     })
 }
 
-/// Lets a session accept only the given cluster, and those that were recovered or restored from it. Since 0.11.0.
+/// Lets a session accept only the given cluster, and those that were recovered or restored from it.
 ///
 /// A pool calls this before a session's first statement, so that no new session follows another project that has taken the
 /// addresses. A session that has used a cluster stays with that one. dqlitepy_session_open_addresses connects at once, so give it
@@ -150,6 +151,7 @@ pub unsafe extern "C" fn dqlitepy_session_used_cluster(session: dqlitepy_handle,
 ///
 /// # Safety
 /// `id` is NULL or a NUL-terminated string.
+/// @since 0.11.0
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_session_set_used_cluster(session: dqlitepy_handle, id: *const c_char) -> c_int {
     guard_on(session, || {

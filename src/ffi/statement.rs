@@ -109,11 +109,12 @@ pub unsafe extern "C" fn dqlitepy_statement_parameter_name(
 ///
 /// SQLite takes `$2`, `:2` and `@2` for names, and gives them their indexes in the order of their first appearance. So in
 /// `SET a = $2 WHERE id = $1`, index 1 is `$2`. A driver calls this function before it binds its caller's sequence by index.
-/// Requests, and the functions that take SQL together with values, make this check themselves. Since 0.11.0.
+/// Requests, and the functions that take SQL together with values, make this check themselves.
 ///
 /// @param statement the statement
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID (such names first appear in another order than their numbers)
+/// @since 0.11.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_statement_check_order(statement: dqlitepy_handle) -> c_int {
     guard_on(statement, || {
@@ -360,7 +361,7 @@ pub unsafe extern "C" fn dqlitepy_statement_exec(
 }
 
 /// Tells whether the statement's last dqlitepy_statement_exec has reported a rowid. Only the value 0 needs this question, because a
-/// row can have that rowid. Since 0.11.0.
+/// row can have that rowid.
 ///
 /// @param statement the statement
 /// @param has_id_out receives 1 if that call has inserted a row that has a rowid, and otherwise 0
@@ -369,6 +370,7 @@ pub unsafe extern "C" fn dqlitepy_statement_exec(
 ///
 /// # Safety
 /// `has_id_out` is NULL or writable.
+/// @since 0.11.0
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_statement_has_id(statement: dqlitepy_handle, has_id_out: *mut c_int) -> c_int {
     guard_always_on(statement, || {

@@ -140,7 +140,7 @@ def test_fetch_returns_the_pages_of_an_earlier_version(three, db, request):
             with pytest.raises(Failure, match="1 to 64 pages"):
                 wire.call(FETCH, version + word(first) + word(count), PAGES)
         for unknown in [word(0) * 3, version[:8] + word(2**60) + version[16:], word(1) + version[8:16] + word(999)]:
-            with pytest.raises(Failure, match="no longer has"):
+            with pytest.raises(Failure, match="lacks the earlier pages"):
                 wire.call(FETCH, unknown + word(1) * 2, PAGES)
 
 

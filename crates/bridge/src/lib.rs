@@ -8,6 +8,7 @@ mod consensus;
 pub mod lz4;
 mod receipts;
 pub mod store;
+mod time_zone;
 mod upkeep;
 
 use dqlitepy_core::{error, pages, raft_log};

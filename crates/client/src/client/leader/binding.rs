@@ -5,13 +5,11 @@
 use std::sync::atomic::Ordering;
 
 use crate::client::connection::cluster_id::ClusterId;
+use crate::client::leader::cluster_choice::USED;
 use crate::client::leader::connector::Connector;
 use crate::client::leader::expected::Expected;
 use crate::client::leader::introduction::Introduction;
 use crate::error::{Error, Result};
-
-/// The prefix of the optional entry in a client's address list that binds the client from the start.
-pub(super) const USED: &str = "used=";
 
 impl Connector {
     /// Returns the cluster with which the connector stays. None before its first use, and if a node or a directory decides.

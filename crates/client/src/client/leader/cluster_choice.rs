@@ -11,7 +11,6 @@ use parking_lot::Mutex;
 use crate::client::connection::cluster_id::{ClusterId, Identity};
 use crate::client::connection::queries::Member;
 use crate::client::connection::stall::is_stalled;
-use crate::client::leader::binding::USED;
 use crate::client::leader::dialer::Dialer;
 use crate::client::leader::expected::{Expected, FIRST, LoneLock, Membership, OTHER_CLUSTER};
 use crate::client::leader::introduction::Introduction;
@@ -22,6 +21,8 @@ use crate::net::{Address, parse_csv};
 
 /// The prefix of the optional entry in a client's address list that restricts the client to the cluster with the given id.
 const PIN: &str = "cluster_id=";
+/// The prefix of the optional entry in a client's address list that binds the client from the start.
+pub(super) const USED: &str = "used=";
 /// The optional entry with which sessions pass a node that holds its clients until a restore.
 pub(super) const FOR_RESTORE: &str = "purpose=restore";
 

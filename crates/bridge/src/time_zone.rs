@@ -2,12 +2,14 @@
 
 use std::slice;
 
-use crate::wire::zone;
+use dqlitepy_core::wire::zone;
+
+use crate::boundary::or_default;
 
 /// # Safety
 /// `bytes` is readable for `size` bytes.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_zone_offset(bytes: *const u8, size: usize, time: i64) -> i32 {
-    // SAFETY: the caller's promise. The lookup cannot panic.
-    zone::offset(unsafe { slice::from_raw_parts(bytes, size) }, time)
+    // SAFETY: the caller's promise.
+    or_default(|| zone::offset(unsafe { slice::from_raw_parts(bytes, size) }, time))
 }
