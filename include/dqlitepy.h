@@ -1854,6 +1854,7 @@ int dqlitepy_statement_exec(dqlitepy_handle statement,
  * @param has_id_out receives 1 if that call has inserted a row that has a rowid, and otherwise 0
  * @note Does not block.
  * @return as dqlitepy_statement_bind_null
+ * @since 0.11.0
  */
 int dqlitepy_statement_has_id(dqlitepy_handle statement,
                               int *has_id_out);
@@ -2236,6 +2237,7 @@ int dqlitepy_session_resume(dqlitepy_handle session,
  *   reached a cluster with an id or was given one, and always if a node or a data directory names the session's cluster
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_NOMEM
+ * @since 0.11.0
  */
 int dqlitepy_session_used_cluster(dqlitepy_handle session,
                                   char **id_out);
@@ -2251,6 +2253,7 @@ int dqlitepy_session_used_cluster(dqlitepy_handle session,
  * @param id NUL-terminated, a result of dqlitepy_session_used_cluster from any process
  * @note Does not block.
  * @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID (also if a node or a data directory names the session's cluster)
+ * @since 0.11.0
  */
 int dqlitepy_session_set_used_cluster(dqlitepy_handle session,
                                       const char *id);
@@ -3327,6 +3330,7 @@ int dqlitepy_node_query_exact(dqlitepy_handle handle,
  * @param rows_affected_out receives the number of changed rows of all sets, 0 on failure; may be NULL
  * @note Blocks as dqlitepy_node_exec.
  * @return as dqlitepy_node_exec; DQLITEPY_MISUSE also without an open transaction
+ * @since 0.11.0
  */
 int dqlitepy_node_exec_batch(dqlitepy_handle handle,
                              const char *sql,
@@ -3346,6 +3350,7 @@ int dqlitepy_node_exec_batch(dqlitepy_handle handle,
  * @param rows_affected_out receives the number of changed rows of all sets, 0 on failure; may be NULL
  * @note Blocks as dqlitepy_session_exec.
  * @return as dqlitepy_statement_exec_batch
+ * @since 0.11.0
  */
 int dqlitepy_session_exec_batch(dqlitepy_handle session,
                                 const char *sql,
@@ -3364,6 +3369,7 @@ int dqlitepy_session_exec_batch(dqlitepy_handle session,
  * @param size_out receives their number
  * @note Blocks as dqlitepy_node_exec.
  * @return as dqlitepy_node_exec
+ * @since 0.11.0
  */
 int dqlitepy_node_query_pickle(dqlitepy_handle handle,
                                const char *sql,
@@ -3380,6 +3386,7 @@ int dqlitepy_node_query_pickle(dqlitepy_handle handle,
  * @param size_out receives their number
  * @note Blocks as dqlitepy_session_query and dqlitepy_rows_step, until all rows have arrived.
  * @return as those functions
+ * @since 0.11.0
  */
 int dqlitepy_session_query_pickle(dqlitepy_handle session,
                                   const char *sql,

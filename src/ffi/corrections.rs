@@ -21,11 +21,11 @@ use crate::render::Pickle;
 /// @param rows_affected_out receives the number of changed rows of all sets, 0 on failure; may be NULL
 /// @note Blocks as dqlitepy_node_exec.
 /// @return as dqlitepy_node_exec; DQLITEPY_MISUSE also without an open transaction
+/// @since 0.11.0
 ///
 /// # Safety
 /// `sql` is NULL or a NUL-terminated string, `values` is as for dqlitepy_queue_session_exec_batch, and `rows_affected_out` is NULL
 /// or writable.
-/// @since 0.11.0
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_node_exec_batch(
     handle: dqlitepy_handle,
@@ -68,10 +68,10 @@ pub unsafe extern "C" fn dqlitepy_node_exec_batch(
 /// @param rows_affected_out receives the number of changed rows of all sets, 0 on failure; may be NULL
 /// @note Blocks as dqlitepy_session_exec.
 /// @return as dqlitepy_statement_exec_batch
+/// @since 0.11.0
 ///
 /// # Safety
 /// As for dqlitepy_node_exec_batch.
-/// @since 0.11.0
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_session_exec_batch(
     session: dqlitepy_handle,
@@ -107,10 +107,10 @@ pub unsafe extern "C" fn dqlitepy_session_exec_batch(
 /// @param size_out receives their number
 /// @note Blocks as dqlitepy_node_exec.
 /// @return as dqlitepy_node_exec
+/// @since 0.11.0
 ///
 /// # Safety
 /// `sql` is NULL or a NUL-terminated string, `pickle_out` and `size_out` are NULL or writable.
-/// @since 0.11.0
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_node_query_pickle(
     handle: dqlitepy_handle,
@@ -137,10 +137,10 @@ pub unsafe extern "C" fn dqlitepy_node_query_pickle(
 /// @param size_out receives their number
 /// @note Blocks as dqlitepy_session_query and dqlitepy_rows_step, until all rows have arrived.
 /// @return as those functions
+/// @since 0.11.0
 ///
 /// # Safety
 /// `sql` is NULL or a NUL-terminated string, `pickle_out` and `size_out` are NULL or writable.
-/// @since 0.11.0
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_session_query_pickle(
     session: dqlitepy_handle,

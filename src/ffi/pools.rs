@@ -121,10 +121,10 @@ pub unsafe extern "C" fn dqlitepy_session_resume(session: dqlitepy_handle, saved
 ///   reached a cluster with an id or was given one, and always if a node or a data directory names the session's cluster
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_NOMEM
+/// @since 0.11.0
 ///
 /// # Safety
 /// `id_out` is NULL or writable.
-/// @since 0.11.0
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_session_used_cluster(session: dqlitepy_handle, id_out: *mut *mut c_char) -> c_int {
     guard_always_on(session, || {
@@ -148,10 +148,10 @@ pub unsafe extern "C" fn dqlitepy_session_used_cluster(session: dqlitepy_handle,
 /// @param id NUL-terminated, a result of dqlitepy_session_used_cluster from any process
 /// @note Does not block.
 /// @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID (also if a node or a data directory names the session's cluster)
+/// @since 0.11.0
 ///
 /// # Safety
 /// `id` is NULL or a NUL-terminated string.
-/// @since 0.11.0
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_session_set_used_cluster(session: dqlitepy_handle, id: *const c_char) -> c_int {
     guard_on(session, || {

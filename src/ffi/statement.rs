@@ -367,10 +367,10 @@ pub unsafe extern "C" fn dqlitepy_statement_exec(
 /// @param has_id_out receives 1 if that call has inserted a row that has a rowid, and otherwise 0
 /// @note Does not block.
 /// @return as dqlitepy_statement_bind_null
+/// @since 0.11.0
 ///
 /// # Safety
 /// `has_id_out` is NULL or writable.
-/// @since 0.11.0
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_statement_has_id(statement: dqlitepy_handle, has_id_out: *mut c_int) -> c_int {
     guard_always_on(statement, || {
