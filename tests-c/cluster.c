@@ -912,7 +912,7 @@ static int refuses_the_newer(void *data)
 	char *address = NULL;
 	(void)data;
 	CHECK_RC(dqlitepy_client_leader(cluster.client, &address), DQLITEPY_NOLEADER);
-	return strstr(last_error_text(), "this client has used the cluster") != NULL;
+	return strstr(last_error_text(), "this connection has used the cluster") != NULL;
 }
 
 /* The first is forced to found another cluster while the others are down, and a fourth joins it before they return. */

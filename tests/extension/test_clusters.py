@@ -13,6 +13,7 @@ import libdqlitepy
 import pytest
 import support
 from support import godqlite, wire
+from support.ancestors import cluster_id, record_ancestor
 from support.proxy import Proxy
 
 from . import embedded_nodes
@@ -217,6 +218,7 @@ def test_a_new_cluster_at_the_same_address_is_not_read_from_the_cache(tmp_path):
         with Host(marker(tmp_path / "app.db", address=address, dir=value)) as member:
             member.sql(TABLE)
             member.sql(f"INSERT INTO t(a) VALUES ('{value}')")
+            record_ancestor(address, cluster_id(tmp_path / "old"))
             assert one(db, "SELECT a FROM t") == value
 
 

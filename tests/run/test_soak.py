@@ -67,10 +67,12 @@ def test_requests_share_two_heaps(host):
 OLD_READER = """
 import sqlite3
 writer, reader = (sqlite3.connect("app.db", isolation_level=None) for _ in range(2))
-writer.execute("CREATE TABLE t AS SELECT randomblob(1000000) AS a")
-reader.executescript("BEGIN; SELECT count(*) FROM t")
+writer.execute("CREATE TABLE t(a)")
 for _ in range(8):
-    writer.execute("UPDATE t SET a = randomblob(1000000)")
+    writer.execute("INSERT INTO t VALUES (randomblob(1000000))")
+reader.executescript("BEGIN; SELECT count(*) FROM sqlite_schema")
+for rowid in range(1, 9):
+    writer.execute("UPDATE t SET a = randomblob(1000000) WHERE rowid = ?", [rowid])
 reader.execute("SELECT a FROM t").fetchall()
 """
 
