@@ -155,9 +155,10 @@ pub unsafe extern "C" fn dqlitepy_session_used_cluster(session: dqlitepy_handle,
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dqlitepy_session_set_used_cluster(session: dqlitepy_handle, id: *const c_char) -> c_int {
     guard_on(session, || {
+        let session = object::<SharedSession>(session)?;
         // SAFETY: the caller's promise.
         let id = ClusterId::parse(unsafe { args::text(id, "id") }?)?;
-        object::<SharedSession>(session)?.connector().set_used_cluster(id)
+        session.connector().set_used_cluster(id)
     })
 }
 

@@ -9,6 +9,7 @@ import libdqlitepy
 import pytest
 import support
 from support import wire
+from support.ancestors import cluster_id, record_ancestor
 from support.forwarder import Forwarder, requests
 
 from .hosts import Host, connect, marker, one
@@ -104,9 +105,12 @@ def test_a_transaction_does_not_continue_in_another_cluster_with_the_same_index_
     db = connect(marker(tmp_path / "client.db", database="app.db", cluster=address))
     with Host(marker(tmp_path / "app.db", address=address, dir="old")) as member:
         member.sql("CREATE TABLE t AS SELECT 'old' AS v")
+        # Both logs get the same entries.
+        record_ancestor(address, cluster_id(tmp_path / "old"))
         db.executescript("BEGIN IMMEDIATE; INSERT INTO t VALUES ('also old')")
     with Host(marker(tmp_path / "app.db", address=address, dir="new")) as member:
         member.sql("CREATE TABLE t AS SELECT 'new' AS v")
+        record_ancestor(address, cluster_id(tmp_path / "old"))
         with pytest.raises(sqlite3.OperationalError):
             db.commit()
         assert member.sql("SELECT v FROM t") == db.execute("SELECT v FROM t").fetchall() == [("new",)]
