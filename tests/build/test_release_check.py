@@ -29,7 +29,7 @@ def pytest_collection_finish(session):
     pathlib.Path(__file__).with_name("cases").write_text(json.dumps(cases))
 """
 # With these recorded processor seconds of Python cases, .ci/run takes about an hour on two slow cores.
-CI_SECONDS = 1850
+CI_SECONDS = 1650
 
 
 @pytest.fixture(scope="module")
@@ -79,6 +79,7 @@ def test_long(): exec(os.environ.get("FAULT", "assert os.environ['DQLITEPY_TEST_
 
 
 @pytest.mark.parametrize("fault", ["1 / 0", "pytest.skip('no tool')"], ids=["failure", "skip"])
+@pytest.mark.long
 def test_only_a_part_that_has_passed_has_a_line(tmp_path, fault):
     for folder in ("scripts", "tests/support"):
         shutil.copytree(ROOT / folder, tmp_path / folder)

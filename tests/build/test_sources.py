@@ -159,6 +159,7 @@ def publish(checkout):
         subprocess.run(["gpgconf", "--homedir", top / "etc", "--kill", "gpg-agent"], check=False)
 
 
+@pytest.mark.long
 def test_every_suite_is_searched_although_the_mirror_lacks_some(checkout, publish):
     publish("sid", "dqlite", "1.18.99", newer_dqlite())
     publish("oldstable", "dqlite", VERSION, pinned_files("dqlite"))
@@ -289,6 +290,7 @@ def test_a_repacked_archive_of_apt_is_taken(checkout):
     assert checkout.engine() == pinned_files("dqlite")
 
 
+@pytest.mark.long
 def test_another_version_is_never_taken_unasked(checkout):
     checkout.offer_by_apt("1.18.99", newer_dqlite())
     assert "its lists do not have this version" in checkout.run("fetch", code=1)

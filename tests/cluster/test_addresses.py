@@ -49,6 +49,7 @@ def test_a_node_that_is_alone_accepts_its_new_address(cluster, how):
 
 
 @pytest.mark.parametrize("listed", [True, False])
+@pytest.mark.long
 def test_a_member_changes_its_address_in_one_step(cluster, listed):
     three = cluster(3).start()
     expect_voters(three, 3)
@@ -91,6 +92,7 @@ def copy_of(node, directory):
     return copy
 
 
+@pytest.mark.long
 def test_a_copy_does_not_take_the_place_of_a_node_that_runs(cluster):
     """Neither of a member nor of a node that is alone."""
     three = cluster(3).start()

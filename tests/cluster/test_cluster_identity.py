@@ -80,6 +80,7 @@ def test_lost_hosts_stop_when_they_find_the_recovered_cluster(site):
     assert lost[1].wait_for_exit() == 1
 
 
+@pytest.mark.long
 def test_a_drill_stops_nobody_even_if_its_address_becomes_a_members(site):
     hosts = with_a_row(site, "production", "a", "b", "c")
     [drill] = site.add("drill")

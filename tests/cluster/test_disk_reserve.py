@@ -96,6 +96,7 @@ def test_a_node_starts_on_a_disk_that_was_filled_after_its_stop(tmp_path, log_fo
         wait_until(lambda: (one[1].dir / "pages").stat().st_blocks * 512 < 1 << 20, 30)
 
 
+@pytest.mark.long
 def test_a_leader_with_room_leaves_its_followers_room_for_deletions(tmp_path):
     with on_disks(tmp_path, [500, 80, 80]) as cluster:
         cluster.make_leader(cluster[1])
@@ -150,6 +151,7 @@ def test_unpacking_on_a_full_disk_uses_the_reserve_or_keeps_the_mark(tmp_path, m
         assert content(one) == (10 * 256, 0) and not is_packed(node.dir)
 
 
+@pytest.mark.long
 def test_recover_sets_a_packed_log_aside_within_its_volume(tmp_path):
     """Root has made the marks in a user's directories."""
     with on_disks(tmp_path, [100] * 4) as cluster:

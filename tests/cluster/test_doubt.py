@@ -143,6 +143,7 @@ def test_more_voters_wait_for_a_spare_if_all_lack_entries(tmp_path):
         assert_healed(five, 10)
 
 
+@pytest.mark.long
 def test_recover_ends_the_wait_for_a_spare(three):
     lost = lose_last_voter(three, "promotion")
     others = [node for node in three.nodes if node is not lost]

@@ -187,6 +187,7 @@ def test_a_member_that_is_in_nobodys_list_joins_through_its_own(cluster):
         ("paused", "leader"),
     ],
 )
+@pytest.mark.long
 def test_joining_while_a_member_is_unreachable(cluster, how, who):
     """It is the first one that is asked. A leader is given up first, and whoever follows it takes the fourth in."""
     three = cluster(3).start()
@@ -241,6 +242,7 @@ def with_hosts(net, file):
         pytest.param("names", marks=pytest.mark.long),
     ],
 )
+@pytest.mark.long
 def test_other_addresses_between_hosts(cluster, tmp_path, kind):
     """Three voters and a spare, which after a restart knows of the others from cluster.yaml alone."""
     made = cluster(3, options={"standbys": 0})

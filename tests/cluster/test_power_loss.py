@@ -132,6 +132,7 @@ def test_a_node_keeps_what_it_acknowledged(cluster, make_disk, log_format):
         run(cluster, make_disk, SEED + number, min(CUTS, ROUNDS - done))
 
 
+@pytest.mark.long
 def test_a_switch_of_the_format(cluster, make_disk, monkeypatch):
     """The power fails during starts that pack the log or unpack it. No packed segment is ever without its mark."""
     rng, rows = random.Random(SEED), set()

@@ -7,6 +7,7 @@ from support import wait_until
 from support.program import addresses, run
 
 
+@pytest.mark.long
 def test_a_cluster_serves_while_it_gets_a_secret_and_rotates_it(site, monkeypatch):
     monkeypatch.chdir(site.work)
     hosts = site.start(site.add("db1", "db2", "db3"))
@@ -43,6 +44,7 @@ def test_a_cluster_serves_while_it_gets_a_secret_and_rotates_it(site, monkeypatc
     assert insert("--tls-secret=secret").stdout == "13\n"
 
 
+@pytest.mark.long
 def test_a_member_that_missed_a_rotation_is_not_recovered_beside_its_cluster(site):
     """The others refuse its certificate, so they cannot tell it that they have a leader."""
     secret = site.work / "secret"

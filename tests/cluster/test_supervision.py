@@ -52,6 +52,7 @@ def test_probes_and_status_with_tls(site):
     assert site.client.run("status", addresses(hosts), *member).stdout.count("required") == 3
 
 
+@pytest.mark.long
 def test_recover_leaves_the_certificates_in_place(site):
     hosts = site.add("a", "b", "c", "d")
     certs = site.work / "certs"
@@ -109,6 +110,7 @@ def test_the_log_the_probes_and_status_follow_the_members(site):
 
 
 @pytest.mark.parametrize("wiped", [False, pytest.param(True, marks=pytest.mark.long)])
+@pytest.mark.long
 def test_a_member_that_catches_up_is_healthy_but_not_ready(site, wiped):
     hosts = site.start(site.add("a", "b", "c"))
     slow = next(host for host in hosts if host is not site.leader(hosts))

@@ -58,6 +58,7 @@ def rights(hosts, folder, number=1):
         return "client" if peer.call(wire.WEIGHT, word(0)) == NOT_AUTHORISED else "all"
 
 
+@pytest.mark.long
 def test_the_steps_of_the_manual_close_the_cluster(hosts):
     serve_three(hosts, settings="DQLITEPY_REQUIRE_TLS=no")
     hosts.ok(f"dqlitepy --create {ALL} app.db 'CREATE TABLE t (a)'")

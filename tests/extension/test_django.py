@@ -109,6 +109,7 @@ def test_tests_in_parallel_have_a_database_each(site):
     assert "Ran 2 tests" in manage({**site[0], "SITE_TEST_NAME": "^test_[12]$"}, "test", "notes", "--parallel", "2")
 
 
+@pytest.mark.long
 def test_keepdb_keeps_the_test_database_until_a_run_without_it(site, tmp_path):
     env, kept = site[0], tmp_path / "test_default_site.db"
     assert "Applying notes.0001" in manage(env, "test", "notes", "-v2", "--keepdb")

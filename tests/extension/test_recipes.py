@@ -177,6 +177,7 @@ db.commit()
 """
 
 
+@pytest.mark.long
 def test_sqlite_vec(cluster, run_on_marker, tmp_path):
     need(TOOLS / "python/sqlite_vec")
     check = "import sqlite3; sqlite3.Connection.load_extension"

@@ -301,6 +301,7 @@ def test_leader_killed(place, order, capsys):
     place.check_processes()
 
 
+@pytest.mark.long
 def test_ours_was_away_under_a_leader_of_theirs(place):
     """go-dqlite sends all that a member lacks in one message, more than ours would put into one."""
     nodes = start(place, "theirs theirs ours")

@@ -464,6 +464,7 @@ def test_a_long_script_goes_in_pieces_and_can_be_cancelled(empty):
     assert caught.value.code == db.errors.UNKNOWN and f"first {kept + 1} statements" in str(caught.value) and kept > 10
 
 
+@pytest.mark.long
 def test_a_blob_of_64_mb_goes_in_and_comes_out(empty, tmp_path):
     large = random.Random(5).randbytes(64 << 20)
     empty.execute("CREATE TABLE t (data BLOB)")

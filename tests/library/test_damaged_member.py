@@ -192,6 +192,7 @@ def test_a_member_keeps_no_snapshot_that_contradicts_its_log(tmp_path):
         trial.check(victim)
 
 
+@pytest.mark.long
 def test_a_member_that_has_lost_all_files_of_raft(tmp_path):
     """It founded the cluster, and must not found another one while the others are away."""
     with voters(tmp_path) as cluster:
@@ -235,6 +236,7 @@ def test_a_torn_write_puts_no_member_in_doubt(tmp_path, log_format):
         assert leader.query("SELECT name FROM sqlite_master") == [{"name": "t"}]
 
 
+@pytest.mark.long
 def test_a_truncated_log_is_no_damage(tmp_path, log_format):
     """A former leader's log becomes shorter than its manifest has recorded."""
     with voters(tmp_path, auto_recovery=0, **SLOW_TIMERS) as cluster:

@@ -59,6 +59,7 @@ def test_a_schema_that_cannot_be_parsed_can_be_repaired_dumped_and_deleted(tmp_p
             assert db.execute("SELECT a FROM t").fetchall() == [(1,)]
 
 
+@pytest.mark.long
 def test_no_content_stops_snapshots_a_start_or_a_join(tmp_path):
     with voters(tmp_path, 3, snapshot_params=[16, 16, 0]) as members:
         for name, change in DAMAGE.items():

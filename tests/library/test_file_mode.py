@@ -78,6 +78,7 @@ def test_an_interrupted_switch_is_completed_without_a_write(tmp_path):
         wait_until(lambda: not (node.dir / "pages").exists(), 30, "the page file is gone again")
 
 
+@pytest.mark.long
 def test_a_node_switches_in_both_directions_whenever_it_is_killed(tmp_path):
     dice = random.Random(chosen_seed(1))
     with stored(tmp_path, ["memory"], snapshot_params=[8, 8, 0], snapshot_compression=0) as one:
@@ -180,6 +181,7 @@ def test_a_member_that_is_behind_fetches_only_the_pages_that_differ(tmp_path, mo
         assert content(cluster) == (30 * 256, 64)
 
 
+@pytest.mark.long
 def test_a_full_disk_refuses_writes_until_there_is_room(tmp_path):
     with stored(tmp_path / "one", ["file"], faulty_disk(tmp_path)) as one, closing(one.connect()) as connection:
         fill(connection, 20)

@@ -116,6 +116,7 @@ def snapshots(directory):
     return [p for p in directory.glob("snapshot-*") if p.suffix != ".meta"]
 
 
+@pytest.mark.long
 def test_snapshots_of_theirs(go, tmp_path, address):
     demo = godqlite.Demo(go, tmp_path, address)
     write_many(lambda n: demo.put("same", f"value {n}"))

@@ -49,6 +49,7 @@ def only_database(snapshot):
     return pages
 
 
+@pytest.mark.long
 def test_a_snapshot_holds_one_moment_while_checkpoints_go_on(tmp_path):
     """Each UPDATE changes pages all over the database, and enough of them for a checkpoint."""
     with voters(tmp_path / "one", 1, snapshot_params=[4, 4, 0], snapshot_compression=0) as one:
@@ -94,6 +95,7 @@ def test_loading_joining_and_starting_take_the_data_once(tmp_path):
         assert first.open_db().query("SELECT count(*) AS n FROM t") == [{"n": data * 256}]
 
 
+@pytest.mark.long
 def test_a_start_skips_a_vacuum_that_its_snapshot_holds(tmp_path):
     data = 80
     with Cluster(tmp_path, 1) as one:
@@ -113,6 +115,7 @@ def test_a_start_skips_a_vacuum_that_its_snapshot_holds(tmp_path):
         assert memory(node, "VmHWM") - empty < 1.7 * data
 
 
+@pytest.mark.long
 def test_a_member_gets_the_members_whose_entry_has_left_the_memory(tmp_path):
     """The third member's snapshot is newer than any on a disk, and the entry that added the second is not in memory."""
     with Cluster(tmp_path, 3) as three:

@@ -39,6 +39,7 @@ def test_no_function_that_follows_the_locale_is_linked(name):
 
 
 @pytest.mark.needs("localedef", Path("/usr/share/i18n/locales/tr_TR"))
+@pytest.mark.long
 def test_results_are_the_same_in_turkish(tmp_path, address):
     """It has a decimal comma, and its capital of "i" is not "I"."""
     subprocess.run(["localedef", "-i", "tr_TR", "-f", "ISO-8859-9", tmp_path / "tr_TR"], check=True)

@@ -77,6 +77,7 @@ def test_a_closed_database_takes_little_more_memory_than_its_pages(tmp_path, add
     assert float(in_process(code, address, tmp_path)) < 45
 
 
+@pytest.mark.long
 def test_a_member_writes_closed_databases_as_the_leader_does(tmp_path):
     chance, addresses = random.Random(chosen_seed(1)), [free_address(), free_address()]
     names = [f"{number}.db" for number in range(40)]

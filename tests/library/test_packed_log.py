@@ -30,6 +30,7 @@ def serve(server, *options, **more):
     server.wait_for_log(" serves ")
 
 
+@pytest.mark.long
 def test_a_directory_keeps_its_format_until_the_setting_names_the_other(tmp_path):
     steps = [
         ("--storage file", {}, True),
@@ -185,6 +186,7 @@ def test_an_earlier_release_opens_a_new_directory(tmp_path):
         assert not (node.dir / GUARD).exists()
 
 
+@pytest.mark.long
 def test_a_start_does_not_hold_a_packed_log_twice(tmp_path):
     """Random bytes are as large packed as unpacked."""
     with stored(tmp_path, ["packed"]) as one:

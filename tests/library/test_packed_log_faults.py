@@ -104,6 +104,7 @@ def test_a_copy_without_the_mark_is_whole(tmp_path):
 
 
 @pytest.mark.parametrize("mode", ["file", "packed"])
+@pytest.mark.long
 def test_writes_that_all_members_have_lost_fail_the_check_until_their_next_start(tmp_path, mode):
     def restart(damaged):
         cluster.settle()

@@ -166,6 +166,7 @@ def test_deltas_that_give_no_page_change_nothing_and_keep_the_lock(three, db, re
     assert copy.is_current()
 
 
+@pytest.mark.long
 def test_no_commit_stops_the_followers(three, db, request):
     copy = Copy(db)
     copy.update()

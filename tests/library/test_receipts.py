@@ -460,6 +460,7 @@ def test_an_old_leader_that_returns_commits_nothing_twice(tmp_path):
         writers.wait_for_progress()
 
 
+@pytest.mark.long
 def test_threads_of_dqlitepy_see_no_error_on_a_follower(tmp_path):
     """Their statements are committed in groups, through dqlitepy_node_exec."""
     with voters(tmp_path, 3) as members:

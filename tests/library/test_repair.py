@@ -63,6 +63,7 @@ def test_a_bit_that_flips_in_a_followers_memory_is_never_served(tmp_path):
 
 
 @pytest.mark.parametrize("mode", ["memory", "file"])
+@pytest.mark.long
 def test_the_scrub_finds_damage_that_nobody_reads(tmp_path, mode):
     with stored(tmp_path, [mode] * 3, SCRUB, snapshot_params=OFTEN) as cluster:
         fill_and_save(cluster)
@@ -124,6 +125,7 @@ def test_a_lone_node_neither_serves_nor_backs_up_a_damaged_page(tmp_path, mode):
         pytest.param(is_root, 255, id="root", marks=pytest.mark.long),
     ],
 )
+@pytest.mark.long
 def test_a_member_with_a_damaged_page_file_switches_to_memory_mode(tmp_path, is_wanted, bits):
     with stored(tmp_path, ["file"] * 3, snapshot_params=OFTEN) as cluster:
         fill_and_save(cluster)
@@ -167,6 +169,7 @@ def test_a_member_that_differs_from_the_majority_replaces_its_pages(tmp_path):
         assert not any("made equal" in node.log() for node in cluster.followers())
 
 
+@pytest.mark.long
 def test_a_member_is_not_ready_while_its_databases_are_replaced(tmp_path):
     with stored(tmp_path, ["memory"] * 3, faulty_disk(tmp_path), snapshot_params=OFTEN, snapshot_compression=0) as cluster:
         # With one differing database, a second attempt would find its page in memory and need no disk.
@@ -221,6 +224,7 @@ def test_a_damaged_first_page_is_an_error_of_the_statement(tmp_path):
             connection.execute("SELECT * FROM t")
 
 
+@pytest.mark.long
 def test_a_member_that_has_lost_its_page_file_stays_in_file_mode(tmp_path):
     with stored(tmp_path, ["file"] * 3, snapshot_params=OFTEN) as cluster:
         fill_and_save(cluster)
@@ -280,6 +284,7 @@ def damaged_leader(cluster, is_wanted, bits):
     return node
 
 
+@pytest.mark.long
 def test_a_statement_waits_for_the_repair_of_a_list_of_pages(tmp_path):
     with stored(tmp_path, ["file"] * 3, snapshot_params=OFTEN) as cluster:
         leader = damaged_leader(cluster, is_full_node, 0xFF)
@@ -287,6 +292,7 @@ def test_a_statement_waits_for_the_repair_of_a_list_of_pages(tmp_path):
         assert cluster.leader() is leader and figure(leader, "repaired_pages_total") > 1
 
 
+@pytest.mark.long
 def test_a_suspended_member_does_not_delay_each_repair(tmp_path):
     with stored(tmp_path, ["file"] * 3, snapshot_params=OFTEN) as cluster:
         leader = damaged_leader(cluster, lambda block: re.search(rb"row 7\d\d of", block), 1)

@@ -66,6 +66,7 @@ def cache_wrong_row(read):
         read()
 
 
+@pytest.mark.long
 def test_the_extension_reads_the_right_row_after_a_repair(tmp_path):
     with differing(tmp_path) as (follower, third), closing(Interpreter()) as origin:
         linearizable, bounded = (extension_beside(origin, follower, mode) for mode in ("linearizable", "bounded:3600000"))
@@ -82,6 +83,7 @@ def test_the_extension_reads_the_right_row_after_a_repair(tmp_path):
         assert {name: read() for name, read in readers.items()} == dict.fromkeys(readers, RIGHT)
 
 
+@pytest.mark.long
 def test_a_worker_reads_the_right_row_after_a_repair(tmp_path):
     with differing(tmp_path) as (follower, third), closing(Interpreter()) as worker:
         keys = {"dir": str(follower.dir), "address": follower.address, "cluster": follower.cluster.list}

@@ -189,6 +189,7 @@ def test_a_database_of_one_page_outlives_its_connections(connect, tmp_path):
         assert rows(db, "PRAGMA user_version") == [5]
 
 
+@pytest.mark.long
 def test_a_file_beyond_the_limit_is_refused_before_any_change(db, tmp_path):
     source = make_file(
         tmp_path / "in.db",
@@ -236,6 +237,7 @@ def test_readers_see_old_or_new_and_no_write_is_lost(db, connect, tmp_path):
     assert kept + rows(db, "SELECT n FROM written") == written
 
 
+@pytest.mark.long
 def test_a_large_file_arrives_in_parts_behind_an_empty_database(connect, tmp_path):
     source, sizes = large_file(tmp_path / "in.db", 70), set()
     with closing(connect()) as db, closing(connect()) as other:

@@ -10,6 +10,7 @@ from support.storage import change, content, faulty_disk, fill, stored
 from .page_files import OFTEN, check, disk, save
 
 
+@pytest.mark.long
 def test_a_leader_that_cannot_write_its_pages_hands_over(tmp_path):
     with stored(tmp_path, ["file"] * 3, faulty_disk(tmp_path), snapshot_params=OFTEN) as cluster:
         sick = cluster.leader()

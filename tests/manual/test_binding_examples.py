@@ -207,6 +207,7 @@ def loop_wake_ups(process):
 
 
 @pytest.mark.needs(*TOOLS["Notes.java"])
+@pytest.mark.long
 def test_threads_write_under_constant_garbage_collection(command_of, start, address, tmp_path):
     dots, size, stored = tmp_path / "stderr", 200, []
     with dots.open("w") as stderr:

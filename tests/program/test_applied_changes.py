@@ -251,6 +251,7 @@ def undo_command(node, folder):
 
 
 @pytest.mark.parametrize(("parts", "seed"), cases([name for name, part in PARTS.items() if part.is_for_undo]))
+@pytest.mark.long
 def test_an_undone_copy_behaves_as_the_target(node, folder, parts, seed):
     dice = random.Random(seed)
     in_program("old.db", "".join(part.schema for part in parts) + f"CREATE TABLE unchanged_{AE}({AE})")

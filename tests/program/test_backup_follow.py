@@ -218,6 +218,7 @@ def test_a_stop_tells_whether_the_last_changes_were_stored(node: Cluster, folder
         assert "last changes of app.db may be missing" in follower.log.read_text()
 
 
+@pytest.mark.long
 def test_databases_may_appear_be_restored_and_be_deleted(node: Cluster, folder: Folder) -> None:
     with Follower(node, folder):
         sql(node, "CREATE TABLE t(a)", "first.db")
@@ -238,6 +239,7 @@ def test_databases_may_appear_be_restored_and_be_deleted(node: Cluster, folder: 
     assert found == [["1:padding"], ["2:padding"], ["3:padding"], ["4:u"]]
 
 
+@pytest.mark.long
 def test_a_new_leader_continues_the_history_with_the_changed_pages(folder: Folder, tmp_path: Path) -> None:
     with cluster_of(tmp_path / "cluster", 3) as cluster, Follower(cluster, folder):
         write_and_wait(cluster, folder, 1, "CREATE TABLE t AS SELECT randomblob(1000000)")

@@ -172,6 +172,7 @@ def test_a_copy_of_the_configuration_does_not_get_the_store(folder: Folder) -> N
             assert "accepts no clients" not in run("status", "--check", staging.list).stderr
 
 
+@pytest.mark.long
 def test_a_restore_has_to_choose_between_two_living_clusters(node: Cluster, folder: Folder, clock: WrongClock) -> None:
     def back_up(cluster: Cluster, version: int, days_ago: int) -> str:
         set_version(cluster, version)

@@ -148,6 +148,7 @@ def test_no_write_is_acknowledged_after_finished_files_were_deleted(tmp_path, pr
         hosts.verify()
 
 
+@pytest.mark.long
 def test_idle_members_replace_their_lost_files(tmp_path):
     with Hosts(tmp_path, 3) as hosts:
         begin(hosts)
@@ -189,6 +190,7 @@ def test_the_check_advises_a_backup_of_a_node_whose_directory_was_emptied(tmp_pa
         ok("backup", hosts.list, tmp_path / "store")
 
 
+@pytest.mark.long
 def test_a_follower_without_its_log_acknowledges_nothing(tmp_path, preload):
     with Hosts(tmp_path, 2, voters=2) as hosts:
         begin(hosts, preload)
@@ -296,6 +298,7 @@ def test_an_authority_in_two_pools_is_a_fault_and_gains_no_rights(tmp_path, lowe
 
 @pytest.mark.parametrize("checks", [8, pytest.param(300, marks=pytest.mark.long)])
 @also_mixed
+@pytest.mark.long
 def test_a_healthy_cluster_under_load_always_passes(tmp_path, checks, earlier):
     with Hosts(tmp_path, 3, snapshot_params="8,200,static") as hosts, ThreadPoolExecutor() as pool:
         hosts[2].settings["storage"] = "memory"

@@ -31,6 +31,7 @@ def test_a_mistyped_command(alone):
     assert (done.returncode, '"xyzzy" is not a command' in done.stderr) == (1, True), done.stderr
 
 
+@pytest.mark.long
 def test_a_data_directory_with_the_name_of_a_command(alone, db, tmp_path):
     old = {"add", "assign", "certs", "doctor", "help", "recover", "remove", "serve", "status", "transfer"}
     commands = re.findall(r"^  (\w+) ", run("--help").stdout, re.M)

@@ -238,6 +238,7 @@ def check_all(trial, cases):
 
 
 @pytest.mark.parametrize(("mode", "size", "count"), [("memory", 1, 6), ("packed", 1, 6), ("packed", 3, 2)])
+@pytest.mark.long
 def test_some_pairs(trial_of, mode, size, count):
     trial = trial_of(mode, size)
     check_all(trial, trial.rng.sample(trial.pairs(), count))
@@ -323,6 +324,7 @@ def test_a_member_without_the_copy_learns_a_changed_cluster_id_anew(trial_of):
 
 
 @pytest.mark.parametrize("mode", [pytest.param("memory", marks=pytest.mark.long), "packed"])
+@pytest.mark.long
 def test_the_commands_bring_back_a_member_with_bad_blocks(trial_of, mode):
     trial = trial_of(mode, 3)
     for names in ([trial.last_segment], trial.snapshots[-1:], trial.snapshots):

@@ -386,6 +386,7 @@ def test_the_advice_recovers_a_damaged_last_member(tmp_path: Path) -> None:
         cluster.close()
 
 
+@pytest.mark.long
 def test_too_little_memory_is_not_called_damage(tmp_path: Path) -> None:
     node = written(tmp_path, size=1 << 20)
     refusals = []

@@ -74,6 +74,7 @@ def sql(listed, text):
     return done.stdout.strip()
 
 
+@pytest.mark.long
 def test_a_host_that_has_missed_the_upgrade_is_left_out_until_it_is_upgraded(three):
     cluster, disguise = three
     first, second, stale = cluster.nodes

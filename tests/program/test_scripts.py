@@ -167,6 +167,7 @@ def test_an_interrupted_dump_leaves_no_file(db: tuple[str, str], tmp_path: Path)
     run(*db, "DROP TABLE big")
 
 
+@pytest.mark.long
 def test_backup_and_restore(alone: Cluster, db: tuple[str, str], tmp_path: Path) -> None:
     run(*db, "CREATE TABLE IF NOT EXISTS kept(a)", "INSERT INTO kept VALUES (1), (2)")
     path = tmp_path / "copy.db"

@@ -41,6 +41,7 @@ def db(node):
         yield db
 
 
+@pytest.mark.long
 def test_the_command_and_the_log_name_a_slow_query_a_long_transaction_and_a_hot_statement(tmp_path):
     with servers(tmp_path, 3, "--slow-statement-ms", "100") as cluster, ThreadPoolExecutor() as threads:
         cluster.settle()

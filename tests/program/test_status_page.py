@@ -78,6 +78,7 @@ def observing(where):
             process.terminate()
 
 
+@pytest.mark.long
 def test_the_status_has_rates_and_a_blocking_transaction_but_no_sql_or_data(tmp_path):
     with servers(tmp_path, 2, *HTTP) as cluster, closing(libdqlitepy.connect(addresses=cluster.list, database="app.db")) as db:
         fill(cluster, "app.db", "other.db")
@@ -165,6 +166,7 @@ def test_a_browser_shows_a_cluster_of_open_from_outside(tmp_path):
         assert not browser.reported("Runtime.exceptionThrown")
 
 
+@pytest.mark.long
 def test_the_status_has_gaps_and_damage_of_the_backup(tmp_path):
     store = tmp_path / "store"
     with servers(tmp_path, 1, *HTTP, "--backup", str(store)) as cluster:

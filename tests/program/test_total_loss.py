@@ -57,6 +57,7 @@ def records(folder: Folder) -> set[str]:
 
 
 @pytest.mark.parametrize("early_backup", [pytest.param("none", marks=pytest.mark.long), "without tables", "with a table"])
+@pytest.mark.long
 def test_a_service_of_the_library_returns(node: Cluster, folder: Folder, early_backup: str) -> None:
     back_up(node, folder.name)
     node[1].kill()
@@ -225,6 +226,7 @@ def test_retention_keeps_restored_rows_that_no_later_backup_has(node: Cluster, f
 
 
 @pytest.mark.parametrize("options", [[], ["--database=app.db"], ["--database=app.db", "--as=app.db"]], ids=["all", "one", "as"])
+@pytest.mark.long
 def test_retention_keeps_rows_that_a_second_restore_has_replaced(node: Cluster, folder: Folder, options: list[str]) -> None:
     back_up(node, folder.name)
     old = f"--from-cluster={status(node)['cluster_id']}"

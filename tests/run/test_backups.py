@@ -72,6 +72,7 @@ def test_a_job_without_the_data_of_the_store_fails(hosts, store):
     assert (done.returncode, "is not backed up" in done.stderr, stored_rows(store)) == (70, True, ["0"])
 
 
+@pytest.mark.long
 def test_hosts_that_stop_one_after_the_other_succeed(hosts, store):
     cluster = hosts(3)
     for host in cluster.nodes:
@@ -140,6 +141,7 @@ def test_a_path_that_was_emptied_stays_empty(hosts, both):
     assert (done.stdout, "is missing" in done.stderr) == ("", False)
 
 
+@pytest.mark.long
 def test_the_commands_know_the_folder(hosts, store):
     def ok(*arguments):
         return execute(PROGRAM, *arguments).stdout
@@ -260,6 +262,7 @@ def test_a_staging_copy_does_not_get_the_store_during_a_restart_of_production(ho
     staging.start(*both).wait_for_log("is not backed up")
 
 
+@pytest.mark.long
 def test_each_reported_state_of_a_path_restores_after_random_renames(host, store):
     chance, paths, reported = random.Random(chosen_seed(1)), ["app.db", "b.db"], []
     model = {path: [] for path in paths}

@@ -221,6 +221,7 @@ def test_mode_and_owner_are_kept(host, tmp_path):
     assert (host.folder / "new.db").stat().st_mode & 0o777 == 0o600
 
 
+@pytest.mark.long
 def test_streams_and_cancelled_threads_of_a_c_program(shared, tmp_path):
     need("cc")
     shared.sql("c.db", PADDING)

@@ -19,6 +19,7 @@ def survivors(host):
 
 
 @both_ways
+@pytest.mark.long
 def test_the_bytes_after_the_last_page_survive(host, tmp_path, way):
     database = plain_database(tmp_path / "model", "row").read_bytes()
     whole = database + b"tail" * 1024

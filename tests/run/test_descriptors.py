@@ -315,6 +315,7 @@ def test_an_exit_without_handlers_tells_of_a_refused_copy(shared, tmp_path):
         assert (shared.attach(*words, check=False).returncode, shared.rows("sudden.db")) == (code, rows), words
 
 
+@pytest.mark.long
 def test_the_exit_code_tells_of_a_refused_copy_that_is_left_open(shared, tmp_path):
     """The copy ends in a library's destructor, and in the stream's buffer."""
     need("cc")

@@ -34,6 +34,7 @@ def running_without_files(hosts):
     return sorted(ready, key=lambda host: host.address)
 
 
+@pytest.mark.long
 def test_the_choice_of_a_stopped_host_does_not_count(hosts):
     first, second, third = running_without_files(hosts)
     first.stop()

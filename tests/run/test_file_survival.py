@@ -283,6 +283,7 @@ commit()
 
 
 @pytest.mark.parametrize("options", [(), ("--mount",)], ids=str)
+@pytest.mark.long
 def test_a_host_takes_over_after_a_wal_has_become_part_of_a_database(hosts, tmp_path, options):
     nodes = hosts(3).nodes
     first = active(*[host.ready() for host in [start(host, *options) for host in nodes]])

@@ -65,6 +65,7 @@ def test_files_are_imported_once_and_exported_again(host):
     assert plain_rows(host.folder / "app.db.3.original") == []
 
 
+@pytest.mark.long
 def test_different_files_wait_for_the_operator(hosts):
     one, two, three = cluster = hosts(3).nodes
     for host, value in zip(cluster, ("one", "two", "two"), strict=True):
@@ -95,6 +96,7 @@ def test_different_files_wait_for_the_operator(hosts):
 @pytest.mark.parametrize(
     "late_file", ["unchanged", *(pytest.param(it, marks=pytest.mark.long) for it in ("changed", "undecided"))]
 )
+@pytest.mark.long
 def test_the_choice_covers_only_an_unchanged_file_of_a_late_host(hosts, late_file):
     one, two, late = cluster = hosts(3).nodes
     plain_database(one.folder / "app.db", "one")
@@ -157,6 +159,7 @@ def test_a_first_try_with_a_program_that_is_not_covered_leaves_it_working(host):
     assert "after-second" in host.once("--except", "*.fossil", program=fossil("user", "list", "-R")).stdout
 
 
+@pytest.mark.long
 def test_a_hot_journal_is_rolled_back(host):
     code = """
 import os, sqlite3, sys
@@ -189,6 +192,7 @@ def refuses_connections(host):
 
 
 @pytest.mark.parametrize("rounds", [1, pytest.param(15, marks=pytest.mark.long)])
+@pytest.mark.long
 def test_a_killed_import_is_repeated(hosts, rounds):
     seed = int(os.environ.get("RUN_SEED", chosen_seed(1)))
     print(f"RUN_SEED={seed}")

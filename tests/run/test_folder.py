@@ -13,6 +13,7 @@ from .hosts import execute, is_placeholder, plain_database, plain_rows
 CREATE = "CREATE TABLE t(a); INSERT INTO t VALUES ('{}')"
 
 
+@pytest.mark.long
 def test_changes_appear_on_the_other_hosts(hosts):
     cluster = hosts(3)
     one, two, three = [host.ready() for host in [host.start("--except", "cache") for host in cluster.nodes]]
@@ -109,6 +110,7 @@ def test_a_placeholder_that_disappears_is_written_again(shared):
         assert is_placeholder(shared.folder / "kept.db") and shared.rows("kept.db") == ["1"]
 
 
+@pytest.mark.long
 def test_a_sqlite_file_that_is_copied_in_is_imported(shared, tmp_path):
     template = plain_database(tmp_path / "template.db", "seed")
     assert shared.attach("sh", "-c", f"cp {template} opened.db && sqlite3 opened.db 'PRAGMA dqlitepy_database'").stdout

@@ -65,6 +65,7 @@ each_cluster = pytest.mark.parametrize(
 
 
 @each_cluster
+@pytest.mark.long
 def test_a_table_is_dropped_although_sqlite_overwrites_its_pages(full):
     assert int(*full.sql("app.db", "PRAGMA page_count")) > 30 * 256
     full.sql("app.db", "PRAGMA secure_delete = ON; DROP TABLE t")

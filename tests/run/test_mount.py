@@ -408,5 +408,6 @@ def test_the_log_explains_a_commit_that_another_host_has_overtaken(hosts, spawn)
     assert program.do("sql", "app", INSERT, COUNT) == [[2]]
 
 
+@pytest.mark.long
 def test_the_creator_of_a_database_does_not_find_it_renamed(path):
     assert execute("sqlite3", "-cmd", ".log stdout", path, CREATE, INSERT, COUNT).stdout == "1\n"

@@ -51,6 +51,7 @@ def plain(tmp_path):
     return tmp_path / "plain"
 
 
+@pytest.mark.long
 def test_cached_files_become_databases_and_journals(host, plain):
     active(start(host, "--mount"))
     for seed in range(5):

@@ -16,6 +16,7 @@ from .hosts import IDLE, Host, execute, is_placeholder, plain_database
 from .python_program import CREATE, Python
 
 
+@pytest.mark.long
 def test_hosts_agree_on_names_at_once(hosts, tmp_path):
     cluster = hosts(3)
     first, second, third = [host.ready() for host in [host.start() for host in cluster.nodes]]

@@ -120,6 +120,7 @@ def start_with_64_connections(host):
     host.ready()
 
 
+@pytest.mark.long
 def test_idle_connections_of_the_program_make_room(host):
     start_with_64_connections(host)
     assert "0-19.db" in host.attach(sys.executable, "-c", WORKERS, 3, PROGRAM, "folder", "list", host.dir).stdout

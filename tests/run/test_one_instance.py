@@ -37,6 +37,7 @@ def wait_for_leader(host):
     wait_until(lambda: f" {host.address} leads" in get(host.http, "/healthz")[1], 30, f"{host} as the leader")
 
 
+@pytest.mark.long
 def test_planned_switches_and_what_shows_them(hosts):
     cluster, first, (second, third) = three(hosts, *ENDLESS, "--preferred-leader")
     assert add(first) == 1

@@ -119,6 +119,7 @@ def test_a_file_whose_flush_has_failed_once_is_repaired_after_a_boot(host, tmp_p
     assert texts(active(start(host))) == {"data": "stored"}
 
 
+@pytest.mark.long
 def test_deleted_and_renamed_directories_with_excepted_paths_stay_away(hosts):
     first, other = start_pair(hosts, "--except", "cache")
     fill = "for d in alice alice/deep bob carol; do mkdir -p users/$d/cache; printf 1 | tee users/$d/a users/$d/cache/b; done"

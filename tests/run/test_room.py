@@ -54,6 +54,7 @@ def has_part_of(backup, data):
     return any(data[at : at + 32] in backup for at in range(0, len(data), len(data) // 50))
 
 
+@pytest.mark.long
 def test_deleted_and_cut_off_content_is_in_no_later_backup(hosts, tmp_path):
     first, other = start_pair(hosts)
     deleted, cut, kept = (store_file(first, name, MIB) for name in ("deleted", "cut", "kept"))
@@ -97,6 +98,7 @@ def test_a_database_from_before_0_6_frees_its_pages_and_shrinks_after_a_vacuum(h
         pytest.param("earlier backup", marks=[pytest.mark.long, needs_earlier]),
     ],
 )
+@pytest.mark.long
 def test_deleted_content_stays_for_a_backup_of_single_databases(hosts, tmp_path, event):
     host, store = hosts(1)[1], tmp_path / "store"
     script(active(start(host)), "Path('a').write_text('needed'); commit('a')")

@@ -73,6 +73,7 @@ def test_the_sample_of_the_guide(run, folder, address, tmp_path):
     assert [in_module("./app").split() for _ in range(2)] == [printed] * 2 and printed
 
 
+@pytest.mark.long
 def test_a_worker_reads_in_its_own_process(run, program, address, tmp_path):
     with serving_reads(tmp_path, address) as uri:
         # The library lends its own stacks to Go's threads under this limit.

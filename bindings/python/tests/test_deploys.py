@@ -86,6 +86,7 @@ def project(folder, revisions, template="generic", environment=None):
     ("kind", "rows"),
     [("generic", 5000), ("async", 5000), ("sqlite", 5000), pytest.param("generic", 200_000, marks=pytest.mark.long)],
 )
+@pytest.mark.long
 def test_three_hosts_migrate_a_table_once_beside_writers(tmp_path, kind, rows):
     is_ours = kind != "sqlite"
     project(tmp_path, [FIRST, PLAIN, RECIPE, PLAIN], *([kind] if is_ours else ["generic", SHARED_ENGINE]))

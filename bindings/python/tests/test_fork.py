@@ -202,6 +202,7 @@ def application(_environment, respond):
 """
 
 
+@pytest.mark.long
 def test_gunicorn_with_preload(address, tmp_path, monkeypatch):
     """Each worker ends after two requests, so the master forks again and again while its node is in use."""
     (tmp_path / "visits.py").write_text(SITE)

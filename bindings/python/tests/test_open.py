@@ -243,6 +243,7 @@ def test_a_url_has_the_rules_of_open(process):
     worker("create_engine(url + '&replay_limit=5000').dispose()")
 
 
+@pytest.mark.long
 def test_only_statements_wait_for_the_other_hosts(process, keys):
     members = [keys["address"], free_address(), free_address()]
     first = process(cluster=members, busy_timeout=7)

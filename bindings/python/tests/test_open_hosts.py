@@ -153,6 +153,7 @@ def test_one_of_two_lone_nodes_refuses_calls(make_hosts, first, second, loser_ru
 
 
 @pytest.mark.parametrize(("kept", "tls"), cases([(0, True)], [0, 2], [False, True]))
+@pytest.mark.long
 def test_the_advice_makes_one_cluster_of_three_lone_nodes(make_hosts, tmp_path, kept, tls):
     hosts = make_hosts(3, tls)
     run_alone(hosts, [True] * 3)
@@ -308,6 +309,7 @@ def test_a_refusal_lasts_and_each_command_explains_it(make_hosts, tmp_path, kind
 
 
 @pytest.mark.parametrize("kind", cases([("lone",)], ["lone", "empty"]))
+@pytest.mark.long
 def test_a_lone_node_takes_no_write_and_no_member_before_the_first_host_answers(make_hosts, kind):
     first, second, third = hosts = make_hosts(3)
     prepare(hosts, [kind, "lone", "empty"])
@@ -463,6 +465,7 @@ def test_a_recovered_survivor_yields_to_no_lone_node(make_hosts):
     ("workers", "how"),
     cases([("together", "pass")], ["unshared", "one", "together", "runner first"], ["pass", "db.shutdown()"]),
 )
+@pytest.mark.long
 def test_one_of_two_hosts_continues_when_the_other_leaves(make_hosts, workers, how):
     hosts = make_hosts(2)
     keys = {"shared": workers != "unshared"}

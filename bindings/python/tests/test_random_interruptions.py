@@ -202,6 +202,7 @@ def test_calls_are_interrupted_at_any_bytecode(steps, connection, observer, inte
 
 
 @pytest.mark.parametrize("inner", [insert, rollback])
+@pytest.mark.long
 def test_an_insert_is_entered_at_every_bytecode(connection, observer, inner):
     for number in itertools.count(1):
         with at_bytecode(number, lambda: inner(connection, "nested")) as counted:
@@ -225,6 +226,7 @@ def test_a_query_is_entered_at_every_bytecode(steps, connection, observer, outer
 
 
 @pytest.mark.parametrize("inner", ["INSERT INTO u VALUES (1)", "SELECT missing"])
+@pytest.mark.long
 def test_a_call_keeps_its_error_if_a_nested_one_fails_too(connection, inner):
     """Otherwise a program that ignores duplicates would drop a row that has another fault."""
     connection.executescript("CREATE TABLE u (a UNIQUE NOT NULL); BEGIN; INSERT INTO u VALUES (1)")

@@ -100,6 +100,7 @@ def test_tasks(three, options):
         asyncio.run(main())
 
 
+@pytest.mark.long
 def test_threads_that_leave_things_behind(three):
     def ask(number):
         request = RoughRequest(SEED, number, litters[number % CLIENTS])
@@ -137,6 +138,7 @@ def test_tasks_whose_queue_is_often_empty(node, database, connection, clients):
     check(connection, told, 0, clients, sum(RoughRequest(SEED, number, []).fails_outside for number in told))
 
 
+@pytest.mark.long
 def test_tasks_that_leave_things_behind(three):
     async def main():
         async with aio.open("app.db", cluster=three.addresses) as shared:
@@ -229,6 +231,7 @@ SERVERS = [
 
 
 @pytest.mark.parametrize("server", SERVERS)
+@pytest.mark.long
 def test_the_readme_in_a_web_server(three, tmp_path, server):
     source, command, greeting, ways = server
     sample = re.search(r"^with db\b.*\n(?: {4}.*\n)+", (ROOT / "README.md").read_text(), re.MULTILINE)[0]
