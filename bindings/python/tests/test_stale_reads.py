@@ -38,6 +38,12 @@ async def lose_no_update(ours, other):
         await done(ours.commit())
         assert other.execute(READ).fetchall() == [(5,)]
 
+    await done(ours.execute("PRAGMA user_version"))
+    other.execute("PRAGMA user_version = 5")
+    with pytest.raises(db.OperationalError, match="database is locked"):
+        await done(CHANGES[0](ours))
+    await done(ours.rollback())
+
     await done(ours.execute(READ))
     other.execute("UPDATE t SET a = 8")
     with suppress(db.IntegrityError):

@@ -8,6 +8,10 @@ from libdqlitepy._turns.callers import Caller, flow
 
 # These patterns may match too much, which only costs a check.
 _NAMES_TABLE = r"(?i)(?<![A-Z_])(?:FROM|IN)\b"
+_READING_PRAGMA = (
+    r"(?i)\s*PRAGMA\s+(?:\w+\.)?"
+    r"(?:(?:user_version|application_id|schema_version)[\s;]*$|(?:table|index|foreign_key)_(?:x?info|list|check)\b)"
+)
 MAY_CHANGE = r"(?i)\b(?:INSERT|REPLACE|UPDATE|DELETE|CREATE|DROP|ALTER)\b"
 
 OPENING = r"""(?is)(?:\s|--[^\n]*\n|/\*(?:(?!\*/).)*\*/)*(?:BEGIN|SAVEPOINT)\b[\w\s]*;"""
@@ -20,7 +24,12 @@ Versions = dict[Caller | None, object]
 
 def reads_table(sql: str) -> bool:
     """SQLite takes no snapshot for a query without a table, such as a pool's SELECT 1."""
-    return bool(re.search(_NAMES_TABLE, sql))
+    return bool(re.search(_NAMES_TABLE, sql)) or is_reading_pragma(sql)
+
+
+def is_reading_pragma(sql: str) -> bool:
+    """A migration decides by such a value what it changes."""
+    return bool(re.match(_READING_PRAGMA, sql))
 
 
 class FirstReads:
