@@ -126,7 +126,16 @@ def test_another_connection_of_the_thread_takes_no_silent_part(dbapi, node, conn
             idle.commit()
     connection.commit()
     helper.commit()
-    assert stored(node) == [1, 2]
+    connection.begin()
+    execute("SELECT * FROM t")
+    helper.begin()
+    helper.cursor().execute(insert(3))
+    helper.commit()
+    with pytest.raises(dbapi.Error, match="cannot see what this thread"):
+        execute("SELECT * FROM t")
+    with pytest.raises(dbapi.Error, match="stays stored"):
+        connection.rollback()
+    assert stored(node) == [1, 2, 3]
 
 
 @pytest.mark.parametrize("pool", [sa.StaticPool, sa.SingletonThreadPool])
@@ -148,6 +157,11 @@ def test_sessions_that_share_a_connection_lose_no_commit(node, pool):
         first.rollback()
         first.execute(sa.text(insert(5)))
         first.commit()
+        first.execute(sa.text(insert(6)))
+        second.execute(sa.text("CREATE TABLE later (a)"))
+        first.rollback()
+        with pytest.raises(sa.exc.DBAPIError, match="shares this connection"):
+            second.commit()
     engine.dispose()
     assert stored(node) == [1, 5]
 

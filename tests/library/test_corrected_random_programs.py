@@ -90,11 +90,11 @@ class Program:
                 has_lock, self.may_raise = True, self.may_raise or is_outdated
             else:
                 is_outdated, self.may_raise = has_counted, self.may_raise or has_lock
-                if has_read and step.way != ENGINE:
+                if has_read:
                     bypassing.add(step.thread)
                 # A count after this write may still see the snapshot of an earlier read.
                 is_outdated |= any(it.way == own and it.action == "count" for it in body.values())
-                if end.action == "rollback" and step.way != ENGINE and step.thread == end.thread:
+                if end.action == "rollback" and step.thread == end.thread:
                     self.may_raise = True
                 elif end.action == "rollback":
                     self.survivors.add(number)

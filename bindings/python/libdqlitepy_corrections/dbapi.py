@@ -226,20 +226,22 @@ class Connection:
             finally:
                 if is_own and not {"PRAGMA", "CREATE", "DROP", "ATTACH", "DETACH"}.isdisjoint(sql.verbs):
                     self._session.save_settings()
-            self._session.has_changes = (self._session.has_changes or sql.changes) and self._session.is_inside()
+            has_changed = self._session.has_changes or sql.changes
+            self._session.has_changes = has_changed and self._session.is_inside()
             if self._offer.is_active and (sql.writes or not _ENDS.isdisjoint(sql.verbs)):
                 self._offer.forget()
             if self._is_failure_known or was_inside or sql.verbs[:1] == ["BEGIN"]:
                 self._has_failed = self._is_failure_known = False
             if is_own:
                 self._publish(sql)
-                self._note_write(sql, was_inside=was_inside, takes_lock=takes_lock)
+                self._note_write(sql, was_inside=was_inside, takes_lock=takes_lock, has_changed=has_changed)
             return names, rows, rowid, count
 
-    def _note_write(self, sql: Sql, *, was_inside: bool, takes_lock: bool) -> None:
+    def _note_write(self, sql: Sql, *, was_inside: bool, takes_lock: bool, has_changed: bool) -> None:
         if takes_lock and was_inside:
             self._bypass.note_lock()
-        if sql.writes and not (was_inside or sql.controls_transaction):
+        has_committed = has_changed and not {"COMMIT", "END", "RELEASE"}.isdisjoint(sql.verbs) and not self._session.is_inside()
+        if has_committed or (sql.writes and not (was_inside or sql.controls_transaction)):
             self.node._corrections.note_write(self.database)
         elif sql.changes and self._bypass.begun_at:
             self.node._corrections.note_uncommitted(self.database, self._session)

@@ -116,15 +116,21 @@ class Dialect:
         ]
 
     def _run(self, method: Callable[[str, Any], object], cursor: Any, statement: str, parameters: Any, context: Any) -> None:
-        if cursor._is_mocked or not _begins(statement):
+        begins = not cursor._is_mocked and _begins(statement)
+        if cursor._is_mocked or not (begins or _writes(statement)):
             method(statement, parameters)
             return
         connection, core = cursor.connection, context and context.root_connection
+        try:
+            connection._wait_for_node()
+        except RuntimeError as error:
+            raise connection._dbapi.OperationalError(str(error)) from error
         # Another thread that shares the connection must not end the transaction between these steps.
         with connection._lock:
             if core in connection._writers.losers:
                 raise connection._dbapi.OperationalError(SHARED)
-            self._begin(connection)
+            if begins:
+                self._begin(connection)
             if core is not None and (connection._offer.is_active or connection._session.is_inside()):
                 connection._writers.add(core)
             method(statement, parameters)
@@ -144,6 +150,15 @@ def _begins(statement: str) -> bool:
     except ValueError:  # the cursor reports a text that cannot be parsed
         return False
     return (sql.changes and not sql.controls_transaction) or sql.verbs == ["SAVEPOINT"]
+
+
+def _writes(statement: str) -> bool:
+    """Returns true for DDL too, which begins no transaction, but joins an open one."""
+    try:
+        sql = parse(statement)
+    except ValueError:
+        return False
+    return sql.writes and not sql.controls_transaction
 
 
 def correct(module: Any) -> None:
