@@ -1,5 +1,6 @@
 // The adapter for Drizzle.
 
+import { readFileSync } from "node:fs";
 import * as orm from "drizzle-orm";
 import type { BatchItem, BatchResponse } from "drizzle-orm/batch";
 import { type MigrationConfig, readMigrationFiles } from "drizzle-orm/migrator";
@@ -7,10 +8,13 @@ import * as core from "drizzle-orm/sqlite-core";
 import { type Client, checkClient, type Executor, type ModeOrOptions } from "./client.js";
 import { checkKeys } from "./errors.js";
 import { type InArgs, type InStatement, quoted, type ResultSet, type RowMode } from "./format.js";
+import { missing, type Recorded, type SkippedMigrations } from "./journal.js";
+import { Level } from "./nesting.js";
 
 type Schema = Record<string, unknown>;
 type Tables<S extends Schema> = orm.ExtractTablesWithRelations<S>;
 type Result = ResultSet<unknown>;
+type Target = { execute(statement: InStatement): Promise<Result> };
 type Placeholders = Record<string, unknown>;
 type Preparation = Parameters<core.SQLiteSession<"async", Result, Schema, orm.TablesRelationalConfig>["prepareQuery"]>;
 
@@ -34,7 +38,7 @@ class Query extends core.SQLitePreparedQuery<core.PreparedQueryConfig & { type: 
   readonly rowMode: RowMode;
 
   constructor(
-    private readonly executor: Executor,
+    private readonly executor: Target,
     private readonly logger: orm.Logger,
     [query, fields, method, , mapRows]: Preparation,
   ) {
@@ -82,7 +86,7 @@ class Query extends core.SQLitePreparedQuery<core.PreparedQueryConfig & { type: 
 class Session<S extends Schema> extends core.SQLiteSession<"async", Result, S, Tables<S>> {
   constructor(
     private readonly context: Context<S>,
-    private readonly executor: Executor,
+    private readonly executor: Target,
   ) {
     super(context.dialect);
   }
@@ -94,7 +98,7 @@ class Session<S extends Schema> extends core.SQLiteSession<"async", Result, S, T
   async transaction<T>(work: (tx: DqlitepyTransaction<S>) => Promise<T>, config?: core.SQLiteTransactionConfig): Promise<T> {
     const tx = await this.context.client.transaction(config?.behavior === "deferred" ? "deferred" : "write");
     try {
-      const result = await work(new DqlitepyTransaction(this.context, tx, 0));
+      const result = await runInside(this.context, tx, work);
       await tx.commit();
       return result;
     } finally {
@@ -108,27 +112,33 @@ class Session<S extends Schema> extends core.SQLiteSession<"async", Result, S, T
 }
 
 export class DqlitepyTransaction<S extends Schema> extends core.SQLiteTransaction<"async", Result, S, Tables<S>> {
+  readonly #level: Level;
+
   /** @internal */
   constructor(
     private readonly context: Context<S>,
-    private readonly executor: Executor,
-    depth: number,
+    level: Level,
   ) {
-    super("async", context.dialect, new Session(context, executor), context.schema, depth);
+    super("async", context.dialect, new Session(context, level), context.schema, level.depth);
+    this.#level = level;
   }
 
-  override async transaction<T>(work: (tx: DqlitepyTransaction<S>) => Promise<T>): Promise<T> {
-    const name = `drizzle_${this.nestedIndex}`;
-    await this.executor.execute(`SAVEPOINT ${name}`);
-    try {
-      const result = await work(new DqlitepyTransaction(this.context, this.executor, this.nestedIndex + 1));
-      await this.executor.execute(`RELEASE ${name}`);
-      return result;
-    } catch (error) {
-      await this.executor.executeMultiple(`ROLLBACK TO ${name}; RELEASE ${name}`);
-      throw error;
-    }
+  /** Other nested transactions and the statements of this one wait meanwhile, unless they come from within `work`. */
+  override transaction<T>(work: (tx: DqlitepyTransaction<S>) => Promise<T>): Promise<T> {
+    return this.#level.nest((level) => work(new DqlitepyTransaction(this.context, level)));
   }
+}
+
+/** Runs the function of an outermost transaction, which the caller then ends. */
+async function runInside<S extends Schema, T>(
+  context: Context<S>,
+  tx: Executor,
+  work: (tx: DqlitepyTransaction<S>) => Promise<T>,
+): Promise<T> {
+  const level = new Level(tx);
+  const result = await work(new DqlitepyTransaction(context, level));
+  await level.end();
+  return result;
 }
 
 export class DqlitepyDatabase<S extends Schema = Record<string, never>> extends core.BaseSQLiteDatabase<"async", Result, S> {
@@ -155,7 +165,7 @@ export class DqlitepyDatabase<S extends Schema = Record<string, never>> extends 
 
   /** Like `transaction`, but repeats a lost transaction as the client's `runTransaction` does. */
   runTransaction<T>(work: (tx: DqlitepyTransaction<S>) => Promise<T>, options?: ModeOrOptions): Promise<T> {
-    return this.$client.runTransaction((tx) => work(new DqlitepyTransaction(this.context, tx, 0)), options);
+    return this.$client.runTransaction((tx) => runInside(this.context, tx, work), options);
   }
 }
 
@@ -178,9 +188,15 @@ export function drizzle<S extends Schema = Record<string, never>>(
   return new DqlitepyDatabase({ client, dialect: new core.SQLiteAsyncDialect({ casing: config.casing }), schema, logger });
 }
 
-/** Applies drizzle-kit's new migrations in one transaction. Several hosts may call it at once. */
-export async function migrate<S extends Schema>(db: DqlitepyDatabase<S>, config: MigrationConfig): Promise<void> {
-  const migrations = readMigrationFiles(config);
+/** Applies drizzle-kit's new migrations in one transaction, and fails if one was skipped. Several hosts may call it at once. */
+export async function migrate<S extends Schema>(
+  db: DqlitepyDatabase<S>,
+  config: MigrationConfig & SkippedMigrations,
+): Promise<void> {
+  const files = readMigrationFiles(config);
+  // Drizzle returns the journal's entries in their order, but without their names.
+  const { entries } = JSON.parse(readFileSync(`${config.migrationsFolder}/meta/_journal.json`, "utf8"));
+  const migrations = files.map(({ sql, hash, folderMillis }, at) => ({ sql, hash, time: folderMillis, name: entries[at].tag }));
   const name = config.migrationsTable ?? "__drizzle_migrations";
   const table = quoted(name);
   await db.$client.runTransaction(async (tx) => {
@@ -189,10 +205,12 @@ export async function migrate<S extends Schema>(db: DqlitepyDatabase<S>, config:
       // The table of Drizzle's other drivers, so that a converted database keeps its history.
       await tx.execute(`CREATE TABLE ${table} (id SERIAL PRIMARY KEY, hash text NOT NULL, created_at numeric)`);
     }
-    const { rows } = await tx.execute(`SELECT coalesce(max(created_at), -1) AS latest FROM ${table}`);
-    for (const { sql, hash, folderMillis } of migrations.filter((it) => it.folderMillis > Number(rows[0]?.latest))) {
+    const { rows } = await tx.execute<Recorded>(
+      `SELECT hash, CAST(created_at AS REAL) AS time FROM ${table} WHERE time NOT NULL`,
+    );
+    for (const { sql, hash, time } of missing(migrations, rows, config)) {
       for (const part of sql) await tx.executeMultiple(part);
-      await tx.execute(`INSERT INTO ${table} (hash, created_at) VALUES (?, ?)`, [hash, folderMillis]);
+      await tx.execute(`INSERT INTO ${table} (hash, created_at) VALUES (?, ?)`, [hash, time]);
     }
   }, "migration");
 }

@@ -1,7 +1,7 @@
 // The dialect for Kysely.
 
 import * as kysely from "kysely";
-import { type Client, checkClient, type Executor, type Transaction } from "./client.js";
+import { type Client, checkClient, type Executor, type Transaction, type TransactionMode } from "./client.js";
 import { misuse } from "./errors.js";
 import { type InArgs, quoted } from "./format.js";
 
@@ -34,7 +34,10 @@ class Connection implements kysely.DatabaseConnection {
   }
 }
 
-const modeOf = (settings: kysely.TransactionSettings) => (settings.accessMode === "read only" ? "read" : "write");
+function modeOf(connection: Connection, settings: kysely.TransactionSettings): TransactionMode {
+  if (settings.accessMode === "read only") return "read";
+  return connection.isMigrating ? "migration" : "write";
+}
 
 /** `db` must be bound to one connection. */
 const connectionOf = <DB>(db: kysely.Kysely<DB>) => db.getExecutor().provideConnection(async (it) => it as Connection);
@@ -56,6 +59,11 @@ class Adapter extends kysely.SqliteAdapter {
   override async acquireMigrationLock(db: kysely.Kysely<unknown>): Promise<void> {
     (await connectionOf(db)).isMigrating = true;
   }
+
+  // A caller that has bound the connection goes on using it.
+  override async releaseMigrationLock(db: kysely.Kysely<unknown>): Promise<void> {
+    (await connectionOf(db)).isMigrating = false;
+  }
 }
 
 /** Kysely's `destroy` closes the client. All transactions are serializable, which satisfies each isolation level. */
@@ -76,7 +84,7 @@ export class DqlitepyDialect implements kysely.Dialect {
       acquireConnection: async () => new Connection(client),
       async beginTransaction(connection: Connection, settings) {
         if (connection.own) throw misuse("the connection has a transaction already");
-        if (!connection.lent) connection.own = await client.transaction(connection.isMigrating ? "migration" : modeOf(settings));
+        if (!connection.lent) connection.own = await client.transaction(modeOf(connection, settings));
       },
       commitTransaction: (connection: Connection) => end(connection, "commit"),
       rollbackTransaction: (connection: Connection) => end(connection, "rollback"),

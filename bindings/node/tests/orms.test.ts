@@ -92,6 +92,77 @@ test("Drizzle's transactions nest, and end with their functions", async () => {
   assert.deepEqual(await column(db.$client, "SELECT id FROM owner"), [1, 3]);
 });
 
+test("Drizzle's nested transactions and their parent's statements take turns", async () => {
+  const db = drizzle(await fresh());
+  await db.$client.batch(TABLES);
+  const ids = () => column(db.$client, "DELETE FROM owner RETURNING id");
+  for (const transact of [db.transaction.bind(db), db.runTransaction.bind(db)]) {
+    const outcomes = await transact((tx) => {
+      const add = (id: number) =>
+        tx.transaction(async (inner) => {
+          await inner.insert(owner).values({ id });
+          if (id === 2) inner.rollback();
+        });
+      return Promise.allSettled([add(1), add(2), tx.insert(owner).values({ id: 3 }).run(), add(4)]);
+    });
+    assert.deepEqual(
+      outcomes.map((it) => it.status),
+      ["fulfilled", "rejected", "fulfilled", "fulfilled"],
+    );
+    assert.deepEqual(await ids(), [1, 3, 4]);
+
+    // The function returns while a nested transaction is running.
+    await transact(async (tx) => {
+      const halves = async (inner: typeof tx) => {
+        for (const id of [1, 2]) await inner.insert(owner).values({ id });
+      };
+      await assert.rejects(Promise.all([tx.transaction(async (it) => it.rollback()), tx.transaction(halves)]), /Rollback/);
+    });
+    assert.deepEqual(await ids(), [1, 2]);
+  }
+});
+
+test("calls from within a nested function of Drizzle belong to it, and later ones fail", async () => {
+  const db = drizzle(await fresh());
+  await db.$client.batch(TABLES);
+  await db.transaction(async (tx) => {
+    const add = (id: number, it = tx) => it.insert(owner).values({ id });
+    await tx.transaction(() => add(1));
+    await tx.transaction(() => Promise.all([tx.transaction(() => add(2)), tx.transaction(() => add(3))]));
+    let leaked = tx;
+    const failing = tx.transaction(async (inner) => {
+      leaked = inner;
+      await setImmediate();
+      await tx.transaction(() => add(4));
+      inner.rollback();
+    });
+    await assert.rejects(failing, /Rollback/);
+    assert.match(String(await add(5, leaked).catch(DatabaseError.find)), /has ended/);
+  });
+  assert.deepEqual(await column(db.$client, "SELECT id FROM owner"), [1, 2, 3]);
+});
+
+test("Drizzle's migrate names the skipped migrations, and its options apply or record them", async () => {
+  const db = drizzle(await fresh());
+  await db.$client.execute("CREATE TABLE ran (id)");
+  const [m0, m1, m2, m3, m4, m5] = [0, 1, 2, 3, 4, 5].map((id) => [`INSERT INTO ran VALUES (${id})`]);
+  const ran = () => column(db.$client, "SELECT id FROM ran");
+  await migrate(db, drizzleFolder(undefined, m1, undefined, undefined, m4));
+  const merged = drizzleFolder(m0, m1, m2, m3, m4, m5);
+  await assert.rejects(migrate(db, merged), { code: "DQLITEPY_MISUSE", message: /: m2, m3\..*applySkipped.*markApplied/ });
+  await assert.rejects(migrate(db, { ...merged, applySkipped: ["m2"] }), /: m3\./);
+  await assert.rejects(migrate(db, { ...merged, applySkipped: ["m2", "m3", "m9"] }), /TypeError.*m9/);
+  await assert.rejects(migrate(db, { ...merged, applySkipped: ["m2", "m3"], markApplied: ["m3"] }), /TypeError.*m3/);
+  assert.deepEqual(await ran(), [1, 4]);
+  const resolved = { ...merged, applySkipped: ["m2"], markApplied: ["m3"] };
+  await Promise.all([migrate(db, resolved), migrate(db, resolved)]);
+  await migrate(db, merged);
+  assert.deepEqual(await ran(), [1, 4, 2, 5]);
+  // The file m2 was edited, m5 has got a later time, and a new migration has the text of m1.
+  await migrate(db, drizzleFolder(m0, m1, ["WRONG"], m3, m4, undefined, m5, m1));
+  assert.deepEqual(await ran(), [1, 4, 2, 5, 1]);
+});
+
 test("Drizzle's migrations run once, whole, and keep the children of rebuilt tables", async () => {
   const db = drizzle(await fresh());
   // drizzle-kit switches foreign keys on again after the first table.
@@ -170,6 +241,19 @@ test("Kysely's migrations run once, whole, and keep the children of rebuilt tabl
   const outcomes = await Promise.all([run(...steps), run(...steps), run(...steps)]);
   assert.deepEqual(outcomes.map((it) => it.error ?? it.results?.length).sort(), [0, 0, 3]);
   assert.deepEqual(await column(client, COUNTS), [1, 1, 1]);
+});
+
+test("Kysely's migration mode ends with the migrations, also on a bound connection", async () => {
+  const { client, db } = await withKysely();
+  await client.batch([...TABLES, ...FILL]);
+  await db.connection().execute(async (bound) => {
+    const provider = { getMigrations: async () => ({ first: { up: async () => {} } }) };
+    assert.equal((await new Migrator({ db: bound, provider }).migrateToLatest()).error, undefined);
+    const remove = (tx: typeof db) => tx.deleteFrom("owner").execute();
+    await assert.rejects(bound.transaction().setAccessMode("read only").execute(remove), { code: "SQLITE_READONLY" });
+    await bound.transaction().execute(remove);
+  });
+  assert.deepEqual(await column(client, COUNTS), [0, 0, 0]);
 });
 
 const MIGRATORS: Record<string, (client: Client, statements: string[]) => Promise<unknown>> = {

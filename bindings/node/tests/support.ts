@@ -12,12 +12,13 @@ export function fresh(options?: OpenOptions): Promise<Client> {
 export const column = async (db: Pick<Client, "execute">, sql: string) =>
   (await db.execute({ sql, rowMode: "array" })).rows.flat();
 
-/** Writes migrations as drizzle-kit does, and returns the argument of `migrate`. */
-export function drizzleFolder(...migrations: string[][]): { migrationsFolder: string } {
+/** Writes migrations as drizzle-kit does, and returns the argument of `migrate`. Their positions give their times, and may have gaps. */
+export function drizzleFolder(...migrations: (string[] | undefined)[]): { migrationsFolder: string } {
   const folder = mkdtempSync(resolve("migrations"));
-  const entries = migrations.map((statements, at) => {
-    writeFileSync(`${folder}/${at}.sql`, statements.join(";--> statement-breakpoint\n"));
-    return { tag: String(at), when: 1_700_000_000_000 + at, breakpoints: true };
+  const entries = migrations.flatMap((statements, at) => {
+    if (!statements) return [];
+    writeFileSync(`${folder}/m${at}.sql`, statements.join(";--> statement-breakpoint\n"));
+    return { tag: `m${at}`, when: 1_700_000_000_000 + at, breakpoints: true };
   });
   mkdirSync(`${folder}/meta`);
   writeFileSync(`${folder}/meta/_journal.json`, JSON.stringify({ entries }));
