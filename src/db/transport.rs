@@ -10,7 +10,7 @@ use crate::db::polled_interrupts::Polled;
 use crate::db::session::call::Call;
 use crate::db::session::local_reads::{Reads, try_version};
 use crate::db::session::replay::survey;
-use crate::db::session::{Attempt, Place, Session};
+use crate::db::session::{Attempt, Place, Route, Session};
 use crate::db::shared_state;
 use crate::db::sql::{Statement, statements};
 use crate::error::Result;
@@ -72,7 +72,7 @@ impl Transport for Session {
     }
 
     fn is_on_copy(&self) -> bool {
-        self.place == Place::Copy
+        self.place() == Place::Copy
     }
 
     fn keeps_receipts(&self) -> bool {
@@ -107,7 +107,7 @@ impl Transport for Session {
     ) -> Result<T> {
         let mut result = T::default();
         let mut send = |session: &mut Self| attempt(session).map(|it| result = it);
-        self.place = Place::Leader;
+        self.route = Route::Leader;
         self.polled(|session| session.run(statement, &mut Call::Requests(&mut send), Instant::now(), deadline))?;
         Ok(result)
     }

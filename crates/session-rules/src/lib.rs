@@ -7,6 +7,7 @@ pub mod failure;
 pub mod paged;
 pub mod policy;
 pub mod replay;
+pub mod route;
 pub mod snapshot;
 pub mod transport;
 

@@ -1,6 +1,6 @@
 //! Takes a call from the caller to a node and back.
 //!
-//! `execute` chooses the connection, and records and counts the result. `run` is the loop, which carries out the policy's steps.
+//! `execute` chooses the route, and records and counts the result. `run` is the loop, which carries out the policy's steps.
 //! `attempt` connects and applies the settings, and `send` makes the requests. The call ends in `note_success` or `fail`.
 
 use std::borrow::Cow;
@@ -16,7 +16,7 @@ use super::lost_leaders::LostLeaders;
 use super::replay::{self, recording, recovery, survey};
 use super::transaction::{Cause, RAISE_TIMEOUT, Transaction, lost_error};
 use super::variants::{self, READ_ONLY};
-use super::{Attempt, Changes, Place, Session, local_reads, pipelined, receipts, worker};
+use super::{Attempt, Changes, Place, Route, Session, local_reads, pipelined, receipts, worker};
 use crate::db::sql::value::check_text;
 use crate::db::sql::{Kind as Sql, Statement, Variant};
 use crate::error::{Error, Kind, Result};
@@ -48,7 +48,7 @@ impl Session {
         }
         let (began, was_inside, was_in_transaction) = (Instant::now(), self.is_inside(), self.in_transaction());
         if !call.continues() {
-            self.place = local_reads::place_for(self, statement, call, deadline);
+            self.route = local_reads::choose(self, statement, call, deadline);
             self.select_wrote = false;
         }
         if self.replay.is_on() {
@@ -68,7 +68,7 @@ impl Session {
         if self.replay.is_on() {
             recording::after(self, statement, call, was_inside, &done);
         }
-        if self.place == Place::Leader && self.may_have_shown_data(statement, call, &done) {
+        if self.place() == Place::Leader && self.may_have_shown_data(statement, call, &done) {
             self.reads.note_leader();
         }
         match (call.category(statement), &done) {
@@ -113,7 +113,7 @@ impl Session {
         done
     }
 
-    /// Runs a call at `self.place` until it succeeds or the policy ends it. The busy timeout counts from `began`.
+    /// Runs a call on `self.route` until it succeeds or the policy ends it. The busy timeout counts from `began`.
     pub(in crate::db) fn run(
         &mut self,
         statement: &Statement<'_>,
@@ -155,7 +155,7 @@ impl Session {
                     self.metrics().add(Count::Retries, 1);
                     self.wake().pause(pause)?;
                 }
-                Step::Reconnect if local_reads::ends_detour(self) => {}
+                Step::Reconnect if self.route == Route::Detour => local_reads::end_detour(self),
                 Step::Reconnect => {
                     self.leader.close();
                     lost_leaders.note(failed.is_silence(), &self.leader);
@@ -191,7 +191,7 @@ impl Session {
                 Step::UseLeader => local_reads::redirect(self, &statement, call, failed)?,
                 Step::Rewrite => {
                     statement = variant.map_or(statement, Cow::Owned);
-                    (self.place, self.select_wrote) = (Place::Leader, statement.variant == Variant::AnnouncedWrite);
+                    (self.route, self.select_wrote) = (Route::Leader, statement.variant == Variant::AnnouncedWrite);
                 }
                 Step::Replay => {
                     answer = recovery::replay(self, failed, call.continues(), &mut lost_leaders, deadline)?.map(Err);
@@ -236,8 +236,8 @@ impl Session {
             return self.end_lost(statement, lost).map(Ok);
         }
         check_text(statement.text)?;
-        if self.place == Place::Leader {
-            if !(statement.spare && self.copy.is_on_detour()) {
+        if self.place() == Place::Leader {
+            if !(statement.spare && self.route == Route::Detour) {
                 self.connect(Some(began), deadline)?;
             }
             lost_leaders.check(&self.leader, self.connector(), deadline)?;
@@ -359,6 +359,7 @@ impl Session {
         }
         worker::note_sent(self, statement);
         if let Call::Query(params, _, receiver) = call
+            && matches!(self.route, Route::Attempt(_))
             && worker::try_read(self, statement, *params, receiver, deadline)?
         {
             return Ok(Changes::default());
@@ -420,7 +421,7 @@ impl Session {
     }
 
     fn scope(&mut self, statement: &Statement<'_>) -> Scope {
-        match (self.place, self.copy.is_hosted(), &self.connection().transaction) {
+        match (self.place(), self.copy.is_hosted(), &self.connection().transaction) {
             (Place::Leader, _, Transaction::None) => Scope::Alone,
             (Place::Copy, true, Transaction::None) => Scope::HostedCopy,
             (Place::Copy, false, Transaction::None) => Scope::OwnCopy,
@@ -436,7 +437,7 @@ impl Session {
         }
         let was_inside = self.connection().is_inside();
         self.connection().transaction.advance(&statement.kind);
-        if self.place == Place::Copy {
+        if self.place() == Place::Copy {
             return self
                 .metrics()
                 .add(self.reads.count(), (!was_inside && statement.spare).into());
@@ -509,7 +510,7 @@ impl Session {
         };
         if needs_advice {
             error.with(replay::ADVICE)
-        } else if has_lost_leader && self.place == Place::Copy {
+        } else if has_lost_leader && self.place() == Place::Copy {
             error.with(local_reads::WHY_ENDED)
         } else {
             error

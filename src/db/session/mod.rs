@@ -42,6 +42,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 pub(super) use dqlitepy_session_rules::failure::{self, Attempt};
+pub(super) use dqlitepy_session_rules::route::{Place, Route};
 use parking_lot::Mutex;
 
 use crate::client::{Connector, WakeSlot};
@@ -88,13 +89,6 @@ pub(super) enum Keep {
     AndCount,
 }
 
-/// One of a session's two connections.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Place {
-    Leader,
-    Copy,
-}
-
 /// What a session connects to, and how another thread interrupts it.
 #[derive(Clone)]
 struct Target {
@@ -117,7 +111,7 @@ pub(crate) struct Session {
     /// An earlier connection whose last write has an unknown outcome, and may yet be committed. Siblings share it.
     undecided: Arc<Mutex<Option<Writer>>>,
     /// Where the present or last statement runs.
-    pub(super) place: Place,
+    pub(super) route: Route,
     /// Whether that statement is a SELECT that runs as a write.
     pub(super) select_wrote: bool,
     /// Whether the transaction belongs to a caller's function, so that only the library may commit it.
@@ -146,7 +140,7 @@ impl Session {
             copy: LocalCopy::new(),
             replay: Replay::default(),
             undecided: Arc::default(),
-            place: Place::Leader,
+            route: Route::Leader,
             select_wrote: false,
             is_managed: false,
             progress: Progress::Nothing,
@@ -207,9 +201,13 @@ impl Session {
         &self.target.database
     }
 
+    pub(super) fn place(&self) -> Place {
+        self.route.place()
+    }
+
     /// Returns the connection of the present or last statement.
     pub(super) fn connection(&mut self) -> &mut Connection {
-        match self.place {
+        match self.place() {
             Place::Leader => &mut self.leader,
             Place::Copy => &mut self.copy.connection,
         }
@@ -244,6 +242,11 @@ impl Session {
 
     pub(super) fn has_undecided_write(&self) -> bool {
         self.undecided.lock().is_some()
+    }
+
+    /// Only the leader has the session's temporary objects, and can tell what became of its previous write.
+    fn depends_on_leader(&self) -> bool {
+        self.state.has_objects() || self.has_undecided_write()
     }
 
     /// Connects now rather than at the first statement.

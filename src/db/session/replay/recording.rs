@@ -123,7 +123,7 @@ fn is_amid_read(session: &mut Session, statement: &Statement<'_>) -> bool {
         && statement.kind == Sql::Read
         && !session.select_wrote
         && !session.in_transaction()
-        && (session.place == Place::Leader || session.copy.is_hosted())
+        && (session.place() == Place::Leader || session.copy.is_hosted())
 }
 
 /// Copies the state after BEGIN, because the answer to BEGIN has the value of last_insert_rowid().
@@ -135,7 +135,7 @@ fn begin(session: &mut Session) {
         origin: replay.origin.map(|(origin, _)| origin),
         state: session.state.clone(),
         foreign_keys: session.settings.foreign_keys,
-        began_on_copy: session.place == Place::Copy,
+        began_on_copy: session.route.place() == Place::Copy,
         has_lock: false,
         fingerprint: None,
     }));

@@ -39,7 +39,7 @@ pub(in crate::db::session) fn replay(
     lost_leaders: &mut LostLeaders,
     deadline: Instant,
 ) -> Result<Option<Failed>> {
-    if session.connection().close().is_some() && session.place == Place::Leader {
+    if session.connection().close().is_some() && session.place() == Place::Leader {
         lost_leaders.note(failed.is_silence(), &session.leader);
     }
     let Some(open) = session.replay.open.take() else {
@@ -83,7 +83,7 @@ fn give_up(session: &mut Session, failed: Failed, obstacle: Obstacle) -> Error {
     session.connection().abandon(&reason, cause);
     match obstacle {
         Obstacle::Failed(error) if error.kind() == Kind::Shutdown => error,
-        _ if session.place == Place::Copy => lost_error(&reason).with(local_reads::WHY_ENDED),
+        _ if session.place() == Place::Copy => lost_error(&reason).with(local_reads::WHY_ENDED),
         _ => lost_error(&reason),
     }
 }
@@ -133,7 +133,7 @@ fn replay_read_only(session: &mut Session, open: &Recording, is_amid_rows: bool,
     (twin.reads, twin.given_rowid) = (Arc::clone(&session.reads), session.given_rowid);
     twin.copy.connection.number = session.copy.connection.number;
     let begin = Statement::of(open.record.texts().next().unwrap_or_default());
-    twin.place = local_reads::place_for(&mut twin, &begin, &Call::Exec(None), deadline);
+    twin.route = local_reads::choose(&mut twin, &begin, &Call::Exec(None), deadline);
     let repeated = begin_again(&mut twin, open, false, deadline)
         .map_err(Obstacle::from)
         .and_then(|_| repeat_transaction(&mut twin, open, is_amid_rows, deadline));
@@ -142,12 +142,12 @@ fn replay_read_only(session: &mut Session, open: &Recording, is_amid_rows: bool,
     }
     repeated?;
     session.connection().transaction = Transaction::None;
-    if twin.place == Place::Leader {
+    session.route = twin.route;
+    if twin.place() == Place::Leader {
         (session.leader, session.state) = (twin.leader, twin.state);
     } else {
         session.copy.connection = twin.copy.connection;
     }
-    session.place = twin.place;
     Ok(())
 }
 
@@ -156,7 +156,7 @@ fn replay_read(session: &mut Session, open: &Recording, lost_leaders: &mut LostL
     if session.state.has_objects() {
         return Err(Obstacle::TemporaryState);
     }
-    if session.place == Place::Leader {
+    if session.place() == Place::Leader {
         reconnect(session, lost_leaders, deadline)?;
     }
     match open.record.replay(|step| repeat(session, &step, true, deadline)) {

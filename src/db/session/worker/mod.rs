@@ -17,9 +17,9 @@ mod view;
 
 use std::time::{Duration, Instant};
 
+use super::call::Call;
 use super::connection::rows::Receiver;
 use super::failure::{Failed, unread};
-use super::local_reads::ReadMode;
 use super::{Attempt, Place, Session, pipelined};
 use crate::db::sql::{Kind as Sql, Lifetime, Statement, Variant};
 use crate::engine::reader;
@@ -76,7 +76,7 @@ pub(super) fn try_read(
     receiver: &mut Receiver<'_>,
     deadline: Instant,
 ) -> Attempt<bool> {
-    match statement.spare && is_beside_node(session) && may_try(session, statement, receiver) {
+    match is_beside_node(session) && session.wake().check().is_ok() {
         true => attempt(session, statement, params, receiver, deadline),
         false => Ok(false),
     }
@@ -99,17 +99,12 @@ fn is_beside_node(session: &mut Session) -> bool {
 }
 
 /// A short first part means that the result was large the last time. The leader makes reads wait for a pipelined transaction.
-fn may_try(session: &mut Session, statement: &Statement<'_>, receiver: &Receiver<'_>) -> bool {
-    statement.variant == Variant::Plain
-        && receiver.first_part == 0
-        && session.reads.mode() != ReadMode::Leader
-        && !session.in_transaction()
-        && !session.state.has_objects()
-        && !session.connection().has_read_setting()
+#[inline]
+pub(super) fn suits(session: &Session, statement: &Statement<'_>, call: &Call<'_>) -> bool {
+    matches!(call, Call::Query(.., receiver) if receiver.first_part == 0)
+        && statement.variant == Variant::Plain
         && (session.state.pragmas.iter()).all(|(name, _)| HARMLESS.contains(&name.as_str()))
-        && !session.has_undecided_write()
         && !pipelined::has_open(session.database())
-        && session.wake().check().is_ok()
 }
 
 #[inline(never)]
@@ -126,7 +121,8 @@ fn attempt(
     if sql.len() + size > LARGEST_ROW as usize || began >= deadline {
         return Ok(false);
     }
-    let connection = match session.place {
+    let place = session.place();
+    let connection = match place {
         Place::Leader => &mut session.leader,
         Place::Copy => &mut session.copy.connection,
     };
@@ -144,7 +140,7 @@ fn attempt(
     query.encode(&mut request);
 
     let mut node = Node::new(connection, start.requests, deadline);
-    let answer = View::current(&mut node, start.database, start.known, session.place)
+    let answer = View::current(&mut node, start.database, start.known, place)
         .and_then(|view| view.query(start.reader, sql, &request, session.settings.column_info));
     let (requests, parsed, cluster) = (node.requests, node.parsed, node.cluster);
     let (is_out_of_credit, failure) = (node.is_out_of_credit, node.failure);
