@@ -13,25 +13,28 @@ from typing import Any
 
 PROGRAMS = max(Path("/usr/lib/postgresql").glob("*/bin/initdb"), default=None)
 SETTINGS = "listen_addresses = '*'\nunix_socket_directories = ''\nsynchronous_standby_names = 'ANY 1 (*)'\n"
+TLS = "ssl = on\nssl_cert_file = 'server.pem'\nssl_key_file = 'server.pem'\n"
 
 
 @contextmanager
-def replicated(net: Any, numbers: list[int]) -> Iterator[None]:
-    """The first of these hosts is the primary."""
+def replicated(net: Any, numbers: list[int], parent: Path | None = None, certificate: Path | None = None) -> Iterator[None]:
+    """The first of these hosts is the primary. The file `certificate` also has its key."""
 
     def run(number: int, program: str, *arguments: object) -> None:
         assert PROGRAMS
         words = [*net.enter(number), "runuser", "-u", "postgres", "--", PROGRAMS.with_name(program), *arguments]
         subprocess.run([*map(str, words)], check=True, cwd="/", stdout=subprocess.DEVNULL, timeout=300)
 
-    with tempfile.TemporaryDirectory() as work, ExitStack() as stack:
+    with tempfile.TemporaryDirectory(dir=parent) as work, ExitStack() as stack:
         shutil.chown(work, "postgres")
         primary = numbers[0]
         for number in numbers:
             data = Path(work, str(number))
             if number == primary:
                 run(primary, "initdb", "--no-sync", "--auth=trust", data)
-                (data / "postgresql.auto.conf").write_text(SETTINGS)
+                (data / "postgresql.auto.conf").write_text(SETTINGS + (TLS if certificate else ""))
+                if certificate:
+                    shutil.chown(shutil.copy(certificate, data / "server.pem"), "postgres")
                 (data / "pg_hba.conf").write_text("host all,replication all samenet trust\n")
             else:
                 run(primary, "pg_basebackup", "--no-sync", "-R", "-c", "fast", "-h", net.host(primary), "-D", data)

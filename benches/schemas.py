@@ -1,9 +1,11 @@
-"""Creates and fills the tables of workloads.py."""
+"""Creates and fills the tables of workloads.py and busy_hosts.py."""
 
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 from orm import POSTGRESQL_KEY, SQLITE_KEY
+
+CUSTOMERS = 1000
 
 
 class Dialect(NamedTuple):
@@ -38,6 +40,18 @@ def bank(_: Dialect, records: int) -> Iterator[str]:
     yield "CREATE TABLE history(teller INT, branch INT, account INT, amount INT, at TIMESTAMP)"
 
 
+def shop(dialect: Dialect, records: int) -> Iterator[str]:
+    """The bank, a stock, and the tables of tests/run/orm_requests.py. SQLAlchemy's keys have no AUTOINCREMENT."""
+    key = dialect.key.removesuffix(" AUTOINCREMENT")
+    yield from bank(dialect, records)
+    yield "CREATE TABLE stock(id INTEGER PRIMARY KEY, amount INT); CREATE TABLE customer(id INTEGER PRIMARY KEY, visits INT)"
+    yield from fill("stock", "n, 0", 10_000, 10_000)
+    yield from fill("customer", "n + 1, 0", CUSTOMERS, CUSTOMERS)
+    yield f"CREATE TABLE purchase(id {key}, customer INT REFERENCES customer); CREATE INDEX by_customer ON purchase(customer)"
+    yield f"CREATE TABLE line(id {key}, purchase INT REFERENCES purchase, article TEXT)"
+    yield "CREATE INDEX by_purchase ON line(purchase)"
+
+
 def users(dialect: Dialect, records: int) -> Iterator[str]:
     yield f"CREATE TABLE record(name TEXT PRIMARY KEY, {', '.join(f'f{n} TEXT' for n in range(10))})"
     yield from fill("record", "'user' || (1000000000 + n)" + f", {dialect.text(100)}" * 10, records, 1500)
@@ -60,6 +74,7 @@ def wide(dialect: Dialect, records: int) -> Iterator[str]:
 
 
 BANK = Schema(10_000, bank, "SELECT (SELECT sum(balance) FROM account) - (SELECT coalesce(sum(amount), 0) FROM history)")
+SHOP = Schema(BANK.records_in_a_megabyte, shop, BANK.violations)
 USERS = Schema(720, users)
 REVISIONS = Schema(448, revisions)
 WIDE = Schema(2560, wide)

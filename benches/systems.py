@@ -32,10 +32,14 @@ def run(*words: object, **options: Any) -> None:
     subprocess.run([*map(str, words)], check=True, stdout=subprocess.DEVNULL, timeout=300, **options)
 
 
-def isolate() -> None:
-    """Restarts this script in namespaces, so that its mounts, addresses and processes end with it."""
+def check_requirements() -> None:
     if os.geteuid() != 0 or not postgres.PROGRAMS or not Path("/usr/include/postgresql/libpq-fe.h").exists():
         sys.exit("this needs root and PostgreSQL. What to do: apt-get install postgresql libpq-dev libsqlite3-dev")
+
+
+def isolate() -> None:
+    """Restarts this script in namespaces, so that its mounts, addresses and processes end with it."""
+    check_requirements()
     if "BENCH_ISOLATED" not in os.environ:
         command = ["unshare", "--net", "--pid", "--mount-proc", "--kill-child", sys.executable, *sys.argv]
         os.execvpe(command[0], command, {**os.environ, "BENCH_ISOLATED": "1"})
@@ -51,8 +55,12 @@ def build_host(library: Path, parent: Path) -> Path:
 
 
 def ask(host: Process, line: str) -> Any:
-    assert host.stdout
     print(line, file=host.stdin, flush=True)
+    return answer_of(host, line)
+
+
+def answer_of(host: Process, line: str) -> Any:
+    assert host.stdout
     return json.loads(host.stdout.readline() or sys.exit(f"{host.args!r} has ended at: {line}"))
 
 

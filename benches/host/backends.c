@@ -41,7 +41,7 @@ static void library_run(struct client *client, int slot, const char *sql, const 
 	if (count > 0) {
 		must(dqlitepy_statement_bind_values(*statement, values, count));
 	}
-	if (strncmp(sql, "SELECT", 6) != 0) {
+	if (strncmp(sql, "SELECT", 6) != 0 && strstr(sql, "RETURNING") == NULL) {
 		must(dqlitepy_statement_exec(*statement, NULL, NULL));
 		return;
 	}

@@ -1,4 +1,4 @@
-/* One host of workloads.py. It runs the same clients against its own node, SQLite or PostgreSQL. */
+/* One host of workloads.py, or one worker of busy_hosts.py. It runs the same clients against its own node, SQLite or PostgreSQL. */
 #pragma once
 #include <dqlitepy.h>
 #include <pthread.h>
@@ -15,6 +15,8 @@ struct client {
 	pthread_t thread;
 	unsigned short seed[3];
 	long number, writes;
+	/* The seconds of this run outside pauses, if the workload measures them, and when a paced client writes next. */
+	double busy, due;
 	/* The first and the second column of the last row that the client has received. */
 	long integer;
 	char text[MAX_TEXT];
@@ -31,7 +33,7 @@ struct backend {
 
 struct load {
 	const struct backend *backend;
-	/* `parameter` is YCSB's percentage of updates, or the number of columns. */
+	/* `parameter` is YCSB's percentage of updates, a number of columns, rows or reads, or a client's rate. */
 	long parameter, records, clients;
 };
 
@@ -45,6 +47,7 @@ extern char uri[];
 #pragma weak dqlitepy_open
 
 transaction *find_transaction(const char *name);
+double now(void);
 _Noreturn void fail(const char *why);
 /* Ends the process if the library's code is an error, and otherwise returns it. */
 int must(int code);

@@ -1,5 +1,6 @@
 /*
- * Arguments: "open", "memory", "file" or "packed" with ADDRESS FOLDER MEMBERS, "sqlite" with FILE, or "postgres" with CONNINFO.
+ * Arguments: "open", "memory", "file" or "packed" with ADDRESS FOLDER MEMBERS, "uri" with a URI, "sqlite" with FILE, or "postgres" with
+ * CONNINFO.
  * Each line of input is a command, and gets one line of JSON:
  *
  *   script SQL                                    runs the SQL
@@ -46,7 +47,7 @@ int must(int code)
 	return code;
 }
 
-static double now(void)
+double now(void)
 {
 	struct timespec time;
 	clock_gettime(CLOCK_MONOTONIC, &time);
@@ -95,12 +96,13 @@ static void *work(void *client)
 
 static void run_clients(double seconds)
 {
-	double began = now();
+	double began = now(), busy = 0;
 	long writes = 0;
 	deadline = began + seconds;
 	done = 0;
 	for (long i = 0; i < load.clients; i++) {
 		writes -= clients[i].writes;
+		clients[i].busy = clients[i].due = 0;
 		if (pthread_create(&clients[i].thread, NULL, work, &clients[i]) != 0) {
 			fail("a thread did not start");
 		}
@@ -108,8 +110,9 @@ static void run_clients(double seconds)
 	for (long i = 0; i < load.clients; i++) {
 		pthread_join(clients[i].thread, NULL);
 		writes += clients[i].writes;
+		busy += clients[i].busy;
 	}
-	printf("{\"transactions\": %ld, \"writes\": %ld, \"seconds\": %f}\n", (long)done, writes, now() - began);
+	printf("{\"transactions\": %ld, \"writes\": %ld, \"seconds\": %f, \"busy\": %f}\n", (long)done, writes, now() - began, busy);
 }
 
 static void pace_client(struct client *client, double rate, long writes)
@@ -176,6 +179,10 @@ int main(int count, char **arguments)
 	if (count == 5) {
 		load.backend = &LIBRARY;
 		start_node(arguments[1], arguments[2], arguments[3], arguments[4]);
+	} else if (count == 3 && strcmp(arguments[1], "uri") == 0) {
+		load.backend = &LIBRARY;
+		snprintf(uri, sizeof uri, "%s", arguments[2]);
+		must(dqlitepy_open(uri, &node));
 	} else if (count == 3) {
 		load.backend = strcmp(arguments[1], "sqlite") == 0 ? &SQLITE : &POSTGRESQL;
 	} else {

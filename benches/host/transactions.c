@@ -3,12 +3,13 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <unistd.h>
 
 #include "host.h"
 
 #define VALUES(...) (dqlitepy_value[]){ __VA_ARGS__ }, sizeof((dqlitepy_value[]){ __VA_ARGS__ }) / sizeof(dqlitepy_value)
 
-enum { FIRST_KEY = 1000000000, FIELDS = 10, FIELD_SIZE = 100, OBJECT_SIZE = 900, COMPACTION = 1000 };
+enum { FIRST_KEY = 1000000000, FIELDS = 10, FIELD_SIZE = 100, OBJECT_SIZE = 900, COMPACTION = 1000, CUSTOMERS = 1000 };
 
 static dqlitepy_value integer(long value)
 {
@@ -57,6 +58,67 @@ static void tpcb(const struct load *load, struct client *client)
 	db->run(client, 5, "INSERT INTO history VALUES ($1, $2, $3, $4, CURRENT_TIMESTAMP)", VALUES(teller, branch, account, amount));
 	db->run(client, 6, "COMMIT", NULL, 0);
 	client->writes++;
+}
+
+static void change_stock(const struct load *load, struct client *client)
+{
+	const struct backend *db = load->backend;
+	dqlitepy_value id = integer(below(client, load->parameter));
+	db->run(client, 0, db->begin, NULL, 0);
+	db->run(client, 1, db == &POSTGRESQL ? "SELECT amount FROM stock WHERE id = $1 FOR UPDATE" : "SELECT amount FROM stock WHERE id = $1", &id, 1);
+	db->run(client, 2, "UPDATE stock SET amount = $1 WHERE id = $2", VALUES(integer(client->integer + 1), id));
+	db->run(client, 3, "COMMIT", NULL, 0);
+	client->writes++;
+}
+
+static void purchase(const struct backend *db, struct client *client, int lines)
+{
+	dqlitepy_value customer = integer(1 + below(client, CUSTOMERS));
+	db->run(client, 0, db->begin, NULL, 0);
+	if (lines > 0) {
+		db->run(client, 1, "UPDATE customer SET visits = visits + 1 WHERE id = $1", &customer, 1);
+	}
+	db->run(client, 2, "INSERT INTO purchase(customer) VALUES ($1) RETURNING id", &customer, 1);
+	for (dqlitepy_value id = integer(client->integer); lines > 0; lines--) {
+		db->run(client, 3, "INSERT INTO line(purchase, article) VALUES ($1, 'tea')", &id, 1);
+	}
+	db->run(client, 4, "COMMIT", NULL, 0);
+	client->writes++;
+}
+
+static void add(const struct load *load, struct client *client)
+{
+	purchase(load->backend, client, 0);
+}
+
+static void order(const struct load *load, struct client *client)
+{
+	purchase(load->backend, client, 3);
+}
+
+/* The clients take turns, and each updates accounts at the rate `parameter`. */
+static void paced_update(const struct load *load, struct client *client)
+{
+	double interval = 1 / (double)load->parameter, time = now();
+	client->due = client->due > 0 ? client->due + interval : time + interval * (double)client->number / (double)load->clients;
+	if (client->due > time) {
+		usleep((useconds_t)((client->due - time) * 1e6));
+	}
+	load->backend->run(client, 0, "UPDATE account SET branch = branch + 1 WHERE id = $1", VALUES(integer(below(client, load->records))));
+	client->writes++;
+}
+
+/* Several reads are a request, which follows a pause. Single ones have none between them. */
+static void read_accounts(const struct load *load, struct client *client)
+{
+	if (load->parameter > 1) {
+		usleep(5000);
+	}
+	double began = now();
+	for (long i = 0; i < load->parameter; i++) {
+		load->backend->run(client, 0, "SELECT balance FROM account WHERE id = $1", VALUES(integer(below(client, load->records))));
+	}
+	client->busy += now() - began;
 }
 
 static void update_record(const struct load *load, struct client *client, long record)
@@ -171,6 +233,7 @@ transaction *find_transaction(const char *name)
 	} all[] = {
 		{ "tpcb", tpcb }, { "ycsb", ycsb }, { "kubernetes", kubernetes },
 		{ "update", update_any }, { "select", select_wide }, { "insert", insert_wide },
+		{ "change", change_stock }, { "add", add }, { "order", order }, { "paced", paced_update }, { "reads", read_accounts },
 	};
 	for (size_t i = 0; i < sizeof all / sizeof *all; i++) {
 		if (strcmp(name, all[i].name) == 0) {
