@@ -1,6 +1,7 @@
 """Programs that are correct with dqlitepy's own code keep their rows under the wheel's corrections, or get an error."""
 
 import ast
+import asyncio
 import contextlib
 import os
 import threading
@@ -64,8 +65,8 @@ def test_a_transaction_writes_after_another_commit_unless_its_reads_have_changed
     execute, writer = connection.cursor().execute, dbapi.connect(node, "test.db")
     for number, (owner, run) in enumerate([(connection, execute), (node, node.exec)]):
         for offset, read in [(0, "SELECT * FROM t WHERE a < 0"), (10, "SELECT count(*) FROM t")]:
-            writer.begin()
-            writer.cursor().execute(insert(number + offset))
+            other.submit(writer.begin).result()
+            other.submit(writer.cursor().execute, insert(number + offset)).result()
             owner.begin()
             execute(read)
             other.submit(writer.commit).result()
@@ -164,6 +165,56 @@ def test_sessions_that_share_a_connection_lose_no_commit(node, pool):
             second.commit()
     engine.dispose()
     assert stored(node) == [1, 5]
+
+
+@pytest.mark.every_case
+@pytest.mark.parametrize("pool", [sa.StaticPool, sa.SingletonThreadPool, sa.QueuePool])
+def test_a_rollback_reports_the_raw_write_of_another_user(node, pool):
+    engine = sa.create_engine("corrected:///test.db", poolclass=pool)
+    with orm.Session(engine) as session:
+        session.execute(sa.text(insert(1)))
+        session.connection().connection.cursor().execute(insert(2))
+        session.rollback()
+        if pool is not sa.QueuePool:
+            with contextlib.closing(engine.raw_connection()) as raw:
+                session.execute(sa.text(insert(3)))
+                raw.cursor().execute(insert(4))
+                with pytest.raises(sa.exc.DBAPIError, match="undone the write of a raw cursor"):
+                    session.rollback()
+                session.execute(sa.text(insert(5)))
+                session.rollback()
+        session.execute(sa.text(insert(6)))
+        session.commit()
+    engine.dispose()
+    assert stored(node) == [6]
+
+
+def test_a_read_does_not_miss_its_threads_uncommitted_change(dbapi, node, connection, engine, other):
+    node.exec("CREATE TABLE u (a); INSERT INTO u VALUES (7); CREATE TEMP TABLE own (a)")
+    second = dbapi.connect(node, "test.db").cursor()
+    connection.begin()
+    connection.cursor().execute(insert(1))
+    for read in (node.query, second.execute, engine.connect().exec_driver_sql):
+        with pytest.raises(Exception, match="would miss what this thread has changed"):
+            read("SELECT count(*) FROM t")
+    assert node.query("SELECT a, a FROM u") == [{"a:1": 7, "a": 7}]
+    assert node.query("SELECT a FROM own") == second.execute("SELECT a FROM t WHERE a = 2").fetchall() == []
+    assert other.submit(stored, node).result() == []
+    connection.commit()
+
+    async def in_another_task():
+        return stored(node)
+
+    async def write():
+        connection.begin()
+        connection.cursor().execute(insert(2))
+        return await asyncio.create_task(in_another_task())
+
+    assert asyncio.run(write()) == [1]
+    connection.commit()
+    other.submit(lambda: (connection.begin(), connection.cursor().execute(insert(3)))).result()
+    assert stored(node) == [1, 2]
+    connection.rollback()
 
 
 def test_a_spy_keeps_transactions_and_an_older_cursor_meets_a_mock(node, connection, engine):

@@ -1,7 +1,7 @@
 """Random programs of connections, threads and calls on the Node run with and without the wheel's corrections of dqlitepy.
 
 Each program stores what it commits with dqlitepy's own code. Corrected, it stores the same rows or raises, apart from the two
-differences of `Program` and the one that `Transfer` avoids.
+differences of `Program`.
 DQLITEPY_TEST_CORRECTED="7 5000" gives the long case its first seed and its number of programs.
 """
 
@@ -80,14 +80,16 @@ class Program:
 
     def _judge_connection(self, own, body, end):
         has_lock = has_counted = is_outdated = has_read = False
-        bypassing = set()
+        bypassing, writing = set(), set()
         for number, step in body.items():
             if step.action in READS:
                 self.may_raise |= step.way == own and step.thread in bypassing
+                self.may_raise |= step.way != own and step.action == "count" and step.thread in writing
                 has_read |= step.way == own
                 has_counted |= step.way == own and step.action == "count"
             elif step.way == own:
                 has_lock, self.may_raise = True, self.may_raise or is_outdated
+                writing.add(step.thread)
             else:
                 is_outdated, self.may_raise = has_counted, self.may_raise or has_lock
                 if has_read:
@@ -105,10 +107,7 @@ class Program:
 
 
 class Transfer:
-    """One thread's transaction, in which "store" writes back what "load" has read, with one more bit.
-
-    It avoids one difference that the manual names: nobody else sees a connection's uncommitted changes.
-    """
+    """One thread's transaction, in which "store" writes back what "load" has read, with one more bit."""
 
     stranded = ()
 
@@ -123,7 +122,7 @@ class Transfer:
                 if rng.random() < 0.2:
                     self.steps.append(Step(1, rng.choice([NODE, "second"]), "intrude", False))
             elif has_changes:
-                way = "first"
+                way = rng.choice([*3 * ["first"], NODE, "second", ENGINE]) if action == "load" else "first"
             elif way == NODE and rng.random() < 0.3:
                 way = "second"
             has_changes |= way == "first" and action != "load"
@@ -206,7 +205,8 @@ def compare_transfer(before, after, seed):
     elif program.owner == NODE:
         assert intrusions and stored <= intrusions, context
     else:
-        assert any(step.way != "first" and step.action != "load" for step in program.steps), context
+        has_bypassed = any(step.way != "first" and step.action != "load" for step in program.steps)
+        assert has_bypassed or "would miss" in str(error), context
     return "a transfer raises" if error else "the same transfer"
 
 

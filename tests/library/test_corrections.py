@@ -96,7 +96,9 @@ def test_readers_pass_a_transaction_and_a_call_that_waits_for_it(dbapi, node, co
     support.wait_until(lambda: not node._lock.acquire(blocking=False) or node._lock.release())
     with corrected().Client([node.address]) as client:
         client.leader()  # a round trip, during which the writer reaches the library
-    assert rows(dbapi.connect(node, "test.db"), "SELECT * FROM t") == stored(node) == []
+    with ThreadPoolExecutor(1) as reader:
+        assert reader.submit(rows, dbapi.connect(node, "test.db"), "SELECT * FROM t").result() == []
+        assert reader.submit(stored, node).result() == []
     connection.rollback()
     writer.join()
     assert stored(node) == [2]

@@ -59,7 +59,7 @@ class Connection:
             raise self._dbapi.OperationalError(f"Failed to open database: {error}") from error
         self._session, self._of_node = Session(node, database, self._lock), NodeTransaction(node, database)
         self._offer, self._bypass = Offer(self._session), Bypass(state, database)
-        self._writers = Writers()
+        self._writers, self._uncommitted = Writers(), state.uncommitted
 
     def begin(self) -> None:
         """Begins a transaction of this connection."""
@@ -80,7 +80,7 @@ class Connection:
             self._end_offer()
             if not (self._target().is_inside() or self._of_node.is_undone()):
                 was_unused, self._is_unused = self._is_unused, True
-                if was_unused and self.node._corrections.has_uncommitted(self.database):
+                if was_unused and self._uncommitted.has_changes(self.database):
                     raise self._dbapi.OperationalError(f"Failed to commit transaction: {_ELSEWHERE}")
                 return
             try:
@@ -243,8 +243,10 @@ class Connection:
         has_committed = has_changed and not {"COMMIT", "END", "RELEASE"}.isdisjoint(sql.verbs) and not self._session.is_inside()
         if has_committed or (sql.writes and not (was_inside or sql.controls_transaction)):
             self.node._corrections.note_write(self.database)
-        elif sql.changes and self._bypass.begun_at:
-            self.node._corrections.note_uncommitted(self.database, self._session)
+        elif sql.writes and self._bypass.begun_at:
+            self._uncommitted.note(self)
+        elif sql.writes and self._is_implicit:
+            self._writers.note_write()
 
     def _note_failure(self, sql: Sql, text: str, target: Session | NodeTransaction, *, was_inside: bool) -> None:
         is_own = target is self._session
@@ -338,10 +340,11 @@ class Cursor:
     def execute(self, operation: str, parameters: Sequence[Any] | None = None) -> Cursor:
         """Runs SQL in which each `?` stands for one parameter. Raises ProgrammingError if it fails."""
         self._check_closed()
-        self.connection._check_closed()
+        connection = self.connection
+        connection._check_closed()
         self._rows, self._description, self._rowcount, self._lastrowid = iter(()), None, -1, None
-        if mocks.is_mocked(self.connection.node):  # the mock is younger than this cursor
-            plain = self._dbapi.Cursor(self.connection).execute(operation, parameters)
+        if mocks.is_mocked(connection.node):  # the mock is younger than this cursor
+            plain = self._dbapi.Cursor(connection).execute(operation, parameters)
             self._description, self._rowcount, self._lastrowid = plain.description, plain.rowcount, plain.lastrowid
             self._rows = iter(plain.fetchall())
             return self
@@ -354,7 +357,9 @@ class Cursor:
             text = sql.paste(values)
             if values and sql.pragmas:
                 sql = parse(text)  # parsed again with the literals, because the PRAGMAs' values are shared
-            names, rows, rowid, self._rowcount = self.connection._run(sql, text)
+            names, rows, rowid, self._rowcount = connection._run(sql, text)
+            if connection._uncommitted.writers and sql.only_reads:
+                connection._uncommitted.check_read(connection.database, connection, text, rows)
         except Exception as error:
             raise self._dbapi.ProgrammingError(f"Failed to execute SQL: {error}") from error
         self._rows, self._lastrowid = iter(rows), rowid or None

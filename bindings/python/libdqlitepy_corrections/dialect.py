@@ -6,13 +6,13 @@ import functools
 import sys
 import weakref
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Literal
 
 from sqlalchemy import event
 from sqlalchemy.exc import InvalidRequestError
 
 from libdqlitepy_corrections.dbapi import UNDONE
-from libdqlitepy_corrections.sharing import SHARED, note_ending, take_ending
+from libdqlitepy_corrections.sharing import RAW_UNDONE, SHARED, note_ending, take_ending
 from libdqlitepy_corrections.sql import parse
 
 _AUTOCOMMIT, _SERIALIZABLE = "AUTOCOMMIT", "SERIALIZABLE"
@@ -26,6 +26,7 @@ class Dialect:
     @classmethod
     def engine_created(cls, engine: Any) -> None:
         event.listen(engine, "engine_connect", _watch)
+        event.listen(engine, "checkout", _note_checkout)
         event.listen(engine, "commit", note_ending)
         event.listen(engine, "rollback", note_ending)
 
@@ -78,7 +79,10 @@ class Dialect:
             connection._has_failed = False
             connection._offer.forget()
             if connection._session.is_inside():
+                has_raw_write = connection._is_implicit and writers.has_raw_write
                 connection.rollback()
+                if has_raw_write:
+                    raise connection._dbapi.OperationalError(RAW_UNDONE)
 
     def get_isolation_level_values(self, dbapi_connection: Any) -> list[str]:
         return [_SERIALIZABLE, _AUTOCOMMIT]
@@ -116,8 +120,7 @@ class Dialect:
         ]
 
     def _run(self, method: Callable[[str, Any], object], cursor: Any, statement: str, parameters: Any, context: Any) -> None:
-        begins = not cursor._is_mocked and _begins(statement)
-        if cursor._is_mocked or not (begins or _writes(statement)):
+        if cursor._is_mocked or not (role := _role(statement)):
             method(statement, parameters)
             return
         connection, core = cursor.connection, context and context.root_connection
@@ -129,11 +132,15 @@ class Dialect:
         with connection._lock:
             if core in connection._writers.losers:
                 raise connection._dbapi.OperationalError(SHARED)
-            if begins:
+            if role == "begins":
                 self._begin(connection)
             if core is not None and (connection._offer.is_active or connection._session.is_inside()):
                 connection._writers.add(core)
-            method(statement, parameters)
+            connection._writers.is_in_dialect = True
+            try:
+                method(statement, parameters)
+            finally:
+                connection._writers.is_in_dialect = False
 
     def _begin(self, connection: Any) -> None:
         if connection._offer.is_active or connection._target().is_inside() or self.detect_autocommit_setting(connection):
@@ -142,23 +149,20 @@ class Dialect:
             # The second half of a transaction must not begin a new one.
             raise connection._dbapi.OperationalError(UNDONE)
         connection._begin_implicitly()
+        connection._writers.has_raw_write = False
 
 
-def _begins(statement: str) -> bool:
+def _role(statement: str) -> Literal["begins", "joins"] | None:
+    """A change begins a transaction. DDL only joins an open one."""
     try:
         sql = parse(statement)
     except ValueError:  # the cursor reports a text that cannot be parsed
-        return False
-    return (sql.changes and not sql.controls_transaction) or sql.verbs == ["SAVEPOINT"]
-
-
-def _writes(statement: str) -> bool:
-    """Returns true for DDL too, which begins no transaction, but joins an open one."""
-    try:
-        sql = parse(statement)
-    except ValueError:
-        return False
-    return sql.writes and not sql.controls_transaction
+        return None
+    if sql.controls_transaction:
+        return "begins" if sql.verbs == ["SAVEPOINT"] else None
+    if sql.changes:
+        return "begins"
+    return "joins" if sql.writes else None
 
 
 def correct(module: Any) -> None:
@@ -169,6 +173,11 @@ def correct(module: Any) -> None:
 
 def _unwrapped(connection: Any) -> Any:
     return getattr(connection, "dbapi_connection", connection)
+
+
+def _note_checkout(connection: Any, _record: Any, proxy: Any) -> None:
+    if not connection._is_mocked:
+        connection._writers.checkouts.add(proxy)
 
 
 def _watch(core: Any) -> None:

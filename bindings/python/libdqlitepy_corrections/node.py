@@ -21,6 +21,7 @@ from libdqlitepy_corrections.settings import OF_NODE, Settings, foreign_keys
 from libdqlitepy_corrections.spares import Spares
 from libdqlitepy_corrections.sql import Sql, parse
 from libdqlitepy_corrections.turns import Begun, Turns
+from libdqlitepy_corrections.uncommitted import Uncommitted
 
 Rows = list[tuple[Any, ...]]
 
@@ -32,7 +33,9 @@ _CONFLICT = (
     "The rows that this transaction has read may have changed since: roll back, and repeat it. "
     'A transaction that begins with the statement "BEGIN IMMEDIATE" keeps other writers out'
 )
-_UNDONE = "another thread has rolled back the transaction of this thread's node.begin(): call node.rollback(), and repeat it"
+_UNDONE = (
+    "another thread has rolled back the transaction of this thread's node.begin(): call node.rollback() here, and repeat it"
+)
 # These patterns let most texts skip the parser. The blanks exclude line ends, because many line ends in a row would otherwise
 # take quadratic time. They search the text in capitals, after a semicolon, which is many times as fast as IGNORECASE and \A.
 _START = r"[;/)\n\ufeff][^\S\n]*"
@@ -84,7 +87,7 @@ class State:
         """Keeps `database` equal to the library's choice."""
         self.pragmas: dict[str | None, dict[str, str]] = {}
         self.settings, self.spares = Settings({}), Spares()
-        self._inserters, self._changers = threading.local(), threading.local()
+        self._inserters, self.uncommitted = threading.local(), Uncommitted()
         self._writers, self._clock = threading.local(), itertools.count(1)
         _states.add(self)
 
@@ -102,14 +105,6 @@ class State:
     def note_write(self, database: str | None) -> None:
         """Call it for a write of the Node, or one of a connection without a transaction."""
         vars(self._writers)[str(database)] = self.now()
-
-    def note_uncommitted(self, database: str, session: object) -> None:
-        vars(self._changers)[database] = weakref.ref(session)
-
-    def has_uncommitted(self, database: str) -> bool:
-        """Returns true if this thread has changed rows after a connection's begin(), and that transaction is still open."""
-        session = (reference := vars(self._changers).get(database)) and reference()
-        return bool(session and session.has_changes and session.is_inside())
 
     def has_written_since(self, database: str, moment: int) -> bool:
         """Returns true if this thread has made such a write since `now` has returned `moment`."""
@@ -308,23 +303,33 @@ def correct(node_class: Any) -> None:
     def noting_exec(node: Any, sql: str) -> Any:
         return _follow(run, node, sql)
 
-    def noting_query(node: Any, sql: str) -> Any:
-        if node._lock.acquire(blocking=False):
-            try:
-                return query(node, sql) if _is_plain_read(node._corrections, sql) else _follow(query, node, sql)
-            finally:
-                node._lock.release()
-        # The lock's owner may be waiting for a connection's transaction. The library runs a read beside that call.
-        if (parsed := parse(sql.partition("\0")[0])).only_reads and not parsed.needs_rowid:
-            return query(_without_lock(node), sql)
-        return _follow(query, node, sql)
-
     replaces(create)(noting_creation)
     replaces(start)(noting_start)
     replaces(stop)(noting_stop)
     replaces(open_db)(noting_database)
     replaces(run)(noting_exec)
-    replaces(node_class.query)(noting_query)
+    replaces(node_class.query)(_noting_query)
+
+
+def _noting_query(node: Any, sql: str) -> Any:
+    state: State = node._corrections
+    database, query = state.database, results.query_of_node
+    if node._lock.acquire(blocking=False):
+        try:
+            rows = query(node, sql) if _is_plain_read(state, sql) else _follow(query, node, sql)
+        finally:
+            node._lock.release()
+    # The lock's owner may be waiting for a connection's transaction. The library runs a read beside that call.
+    elif (parsed := parse(sql.partition("\0")[0])).only_reads and not parsed.needs_rowid:
+        rows = query(_without_lock(node), sql)
+    else:
+        rows = _follow(query, node, sql)
+    if state.uncommitted.writers and parse(text := sql.partition("\0")[0]).only_reads:
+        try:
+            state.uncommitted.check_read(database, node, text, [tuple(row.values()) for row in rows])
+        except RuntimeError as error:
+            raise state.error(node, str(error), _ABORT) from None
+    return rows
 
 
 def _is_plain_read(state: State, sql: str) -> bool:

@@ -9,6 +9,10 @@ from typing import Any
 SHARED = (
     "another Session or Connection that shares this connection has rolled back its changes: call rollback(), and repeat them"
 )
+RAW_UNDONE = (
+    "this rollback has also undone the write of a raw cursor, which may belong to another user of this shared connection: "
+    "write through the Session or Connection"
+)
 
 _ending = threading.local()
 
@@ -31,9 +35,18 @@ class Writers:
         self._cores: set[weakref.ref[Any]] = set()
         self.losers: weakref.WeakSet[Any] = weakref.WeakSet()
         """The Connections whose changes another one has rolled back."""
+        self.checkouts: weakref.WeakSet[Any] = weakref.WeakSet()
+        """The proxies that the pool has handed out."""
+        self.is_in_dialect = self.has_raw_write = False
 
     def add(self, core: Any) -> None:
         self._cores.add(weakref.ref(core))
+
+    def note_write(self) -> None:
+        """Call it for each write in the dialect's transaction. A raw cursor does not tell whose it is."""
+        if not self.is_in_dialect:
+            # SingletonThreadPool hands out one proxy several times.
+            self.has_raw_write |= sum(getattr(it, "_counter", 1) for it in self.checkouts if it.is_valid) > 1
 
     def has_collected(self) -> bool:
         return any(reference() is None for reference in self._cores)
