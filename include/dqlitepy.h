@@ -306,6 +306,13 @@ extern "C" {
 #define DQLITEPY_FOREIGN_KEYS_FIXED 5
 
 /**
+ * Foreign key mode for a pool, where OFF and ON may reach different sessions: as DQLITEPY_FOREIGN_KEYS_KEEP_ROWS, but only a PRAGMA
+ * from before this mode lets DROP TABLE change other tables. After a later ON, DROP TABLE keeps their rows, and its transaction fails
+ * if it leaves new orphans. A write after OFF and a DROP TABLE, before the ON, logs a warning. Since 0.11.0.
+ */
+#define DQLITEPY_FOREIGN_KEYS_POOLED 6
+
+/**
  * Restriction: SQL reaches nothing beyond the session's database.
  */
 #define DQLITEPY_RESTRICT_OWN_DATABASE 1
@@ -1549,6 +1556,19 @@ int dqlitepy_session_error_code(dqlitepy_handle session);
 int dqlitepy_session_sqlite_code(dqlitepy_handle session);
 
 /**
+ * Lets a node on port 0 stop when its last session is closed, so that a test leaves no threads and can delete its folder.
+ *
+ * All sessions of dqlitepy_open on that node count, so a pool keeps one open for as long as it lives. Closing the last one then blocks
+ * as dqlitepy_node_stop. The call has no effect on a client or a node with a fixed port, whose vote other hosts may need.
+ *
+ * @param session a session of dqlitepy_open
+ * @note Blocks only while another such node stops.
+ * @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
+ * @since 0.11.0
+ */
+int dqlitepy_session_own_test_node(dqlitepy_handle session);
+
+/**
  * Restricts what the session's SQL may do, including statements that are already prepared. See docs/using/restrictions.md.
  *
  * The nodes enforce the restriction, and neither SQL nor a later call can loosen it. The session opens a new connection. If that
@@ -2388,6 +2408,11 @@ int dqlitepy_session_exec_writes(dqlitepy_handle session,
  * before that result was polled fails with DQLITEPY_TRANSACTION_LOST, and the caller has to roll back. If BEGIN has failed, or the
  * failure has rolled back, the statements that were submitted until then fail with DQLITEPY_SQL + 4, up to the next ROLLBACK.
  *
+ * A short SELECT may be answered in the call that submits it, if its session has no transaction, no unfinished request and no
+ * running call, and this process has the pages. That call waits for nothing, and leaves the statement to a thread after 1 ms. A
+ * queue spends at most 2 ms in this way between two polls. The result arrives like any other, so poll right after submitting, and
+ * return to the event loop regularly.
+ *
  * All functions dqlitepy_queue_session_..., dqlitepy_queue_statement_... and dqlitepy_queue_rows_... copy their arguments, do
  * not block, and return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_FULL, DQLITEPY_SHUTDOWN (the queue was
  * closed) or DQLITEPY_INTERNAL (no thread could be started). The request was submitted only if they return DQLITEPY_OK. A
@@ -2514,28 +2539,6 @@ int dqlitepy_queue_session_open_tls(dqlitepy_handle queue,
 int dqlitepy_queue_session_close(dqlitepy_handle queue, uint64_t token, dqlitepy_handle session);
 
 /**
- * Queues an asynchronous dqlitepy_session_exec. If `values` are given, they are bound to the statement's parameters, and it runs
- * as with dqlitepy_statement_exec.
- *
- * @param queue the queue
- * @param token is returned with the result
- * @param session the session
- * @param sql as for dqlitepy_session_exec. With values it is exactly one statement
- * @param sql_size as for dqlitepy_session_exec
- * @param values `count` values, as many as the statement has parameters; NULL without values
- * @param count the number of values
- * @note Does not block.
- * @return as described for dqlitepy_queue_open
- */
-int dqlitepy_queue_session_exec(dqlitepy_handle queue,
-                                uint64_t token,
-                                dqlitepy_handle session,
-                                const char *sql,
-                                int64_t sql_size,
-                                const dqlitepy_value *values,
-                                uint64_t count);
-
-/**
  * Queues an asynchronous dqlitepy_session_await_change, which completes when the session's database changes. The result's `tail`
  * member holds the database's new version.
  *
@@ -2556,6 +2559,28 @@ int dqlitepy_queue_session_await_change(dqlitepy_handle queue,
                                         uint64_t token,
                                         dqlitepy_handle session,
                                         uint64_t since);
+
+/**
+ * Queues an asynchronous dqlitepy_session_exec. If `values` are given, they are bound to the statement's parameters, and it runs
+ * as with dqlitepy_statement_exec.
+ *
+ * @param queue the queue
+ * @param token is returned with the result
+ * @param session the session
+ * @param sql as for dqlitepy_session_exec. With values it is exactly one statement
+ * @param sql_size as for dqlitepy_session_exec
+ * @param values `count` values, as many as the statement has parameters; NULL without values
+ * @param count the number of values
+ * @note Does not block.
+ * @return as described for dqlitepy_queue_open
+ */
+int dqlitepy_queue_session_exec(dqlitepy_handle queue,
+                                uint64_t token,
+                                dqlitepy_handle session,
+                                const char *sql,
+                                int64_t sql_size,
+                                const dqlitepy_value *values,
+                                uint64_t count);
 
 /**
  * Queues an asynchronous dqlitepy_session_query. If `values` are given, they are bound to the statement's parameters, and it

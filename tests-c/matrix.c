@@ -271,6 +271,7 @@ static const struct callee {
 	CALLEE(session_await_change, "ieUo"),
 	CALLEE(session_database_version, "ieo"),
 	CALLEE(session_client, "ieH"),
+	CALLEE(session_own_test_node, "ie"),
 	CALLEE(session_leader, "ieT"),
 	CALLEE(session_last_error, "te"),
 	CALLEE(session_error_code, "ke"),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::db::SharedSession;
 use crate::error::{Error, Result};
-use crate::ffi::guard::{guard, guard_always, with};
+use crate::ffi::guard::{guard, guard_always, guard_always_on, with};
 use crate::ffi::{args, dqlitepy_handle, object};
 use crate::node::Node;
 use crate::{handle, open};
@@ -13,7 +13,8 @@ use crate::{handle, open};
 /// Opens a replicated database, and starts this host's node unless it runs already.
 ///
 /// The keys are those of markers. `dir` and `address` describe this host's node, and `cluster` lists the first members. With only
-/// `cluster`, the process is a client. The defaults are a node that the host's processes share, replay,
+/// `cluster`, the process is a client. With `dir` and no `address`, or if a service owns `dir`, it uses the node that another
+/// program runs there, and never starts one (docs/using/service.md). The defaults are a node that the host's processes share, replay,
 /// linearizable local reads, and file mode for a new directory. Addresses beyond loopback need a certificate, or `require_tls=no`.
 /// With neither, a node on loopback serves only its own user and root.
 /// docs/reference/settings.md has all keys. The key `extensions` loads native code, so never pass an untrusted URI.
@@ -53,6 +54,22 @@ pub extern "C" fn dqlitepy_shutdown() -> c_int {
     guard_always(open::shut_down)
 }
 
+/// Lets a node on port 0 stop when its last session is closed, so that a test leaves no threads and can delete its folder.
+///
+/// All sessions of dqlitepy_open on that node count, so a pool keeps one open for as long as it lives. Closing the last one then blocks
+/// as dqlitepy_node_stop. The call has no effect on a client or a node with a fixed port, whose vote other hosts may need.
+///
+/// @param session a session of dqlitepy_open
+/// @note Blocks only while another such node stops.
+/// @return DQLITEPY_OK, DQLITEPY_NOTFOUND or DQLITEPY_INVALID
+/// @since 0.11.0
+#[unsafe(no_mangle)]
+pub extern "C" fn dqlitepy_session_own_test_node(session: dqlitepy_handle) -> c_int {
+    guard_always_on(session, || {
+        open::stop_with_last_session(&*object::<SharedSession>(session)?)
+    })
+}
+
 /// Returns the node behind its own handle, or behind a session of `dqlitepy_open`.
 pub(super) fn observed_node(handle: dqlitepy_handle) -> Result<Arc<Node>> {
     if !handle::is_for::<SharedSession>(handle) {
@@ -64,6 +81,7 @@ pub(super) fn observed_node(handle: dqlitepy_handle) -> Result<Arc<Node>> {
     }
     session.node_calls().check()?;
     Err(Error::invalid(format!(
-        "handle {handle} does not stand for a node: a session has one only if it comes from `open` with dir and address"
+        "handle {handle} does not stand for a node: a session has one only if it comes from `open` with dir and address. For \
+         the node of a service, use that service's --http"
     )))
 }

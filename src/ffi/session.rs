@@ -570,7 +570,8 @@ pub extern "C" fn dqlitepy_session_set_foreign_keys(session: dqlitepy_handle, mo
             ret::DQLITEPY_FOREIGN_KEYS_AT_COMMIT => ForeignKeyMode::AtCommit { is_strict: false },
             ret::DQLITEPY_FOREIGN_KEYS_AT_COMMIT_STRICT => ForeignKeyMode::AtCommit { is_strict: true },
             ret::DQLITEPY_FOREIGN_KEYS_FIXED => ForeignKeyMode::Fixed,
-            _ => return Err(Error::invalid(format!("the foreign key mode is 0 to 5, not {mode}"))),
+            ret::DQLITEPY_FOREIGN_KEYS_POOLED => ForeignKeyMode::Pooled,
+            _ => return Err(Error::invalid(format!("the foreign key mode is 0 to 6, not {mode}"))),
         })
     })
 }

@@ -41,6 +41,14 @@ pub(super) fn remember(dir: &Path) {
     USED.set(Some(used));
 }
 
+/// `dir` is resolved.
+pub(super) fn forget(dir: &Path) {
+    let _changing = CHANGING.get().lock();
+    let mut used = USED.get().unwrap_or_default();
+    used.retain(|known, _| resolve(known) != dir);
+    USED.set(Some(used));
+}
+
 pub(super) fn forget_all() {
     let _changing = CHANGING.get().lock();
     USED.set(None);

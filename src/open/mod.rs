@@ -3,6 +3,7 @@
 mod directories;
 mod nodes;
 mod opener;
+mod test_nodes;
 mod uri;
 mod warnings;
 
@@ -14,6 +15,7 @@ use dqlitepy_common::reserved;
 use dqlitepy_session_rules::replay::DEFAULT_LIMIT;
 pub(crate) use nodes::{all_nodes, shut_down};
 use opener::WithoutSqlite;
+pub(crate) use test_nodes::stop_with_last_session;
 use uri::Uri;
 pub(crate) use uri::absolute;
 
@@ -46,10 +48,14 @@ pub(crate) fn open(text: &str) -> Result<SharedSession> {
     uri.is_bare |= alias == Some(true);
     let settings = settings_of(&mut uri)?;
     let is_shared = is_shared(&settings.cluster, shared)?;
+    let user = test_nodes::User::of(&settings.cluster);
     let mut session = session_on(&settings.cluster, &settings.database, is_shared)?;
+    if let Some(user) = user {
+        session.set_companion(user);
+    }
     check_reserved(&settings, is_shared)?;
     // A reset cannot clear the memory of an extension.
-    if settings.cluster.dir().is_some() && settings.cluster.extensions.is_none() {
+    if !settings.cluster.may_have_extensions() {
         session.reuse_connections();
     }
     if let Some(refusal) = &settings.local_file {
@@ -85,7 +91,7 @@ fn replay_limit(uri: &mut Uri) -> Result<u64> {
 }
 
 fn is_shared(cluster: &Cluster, key: Option<bool>) -> Result<bool> {
-    if key.is_some() && cluster.dir().is_none() {
+    if key.is_some() && !cluster.describes_node() {
         return Err(needs_node("shared"));
     }
     if !cluster.chooses_port() {
@@ -111,8 +117,8 @@ fn settings_of(uri: &mut Uri) -> Result<Settings> {
     keys.retain(|(key, value)| key != "vfs" || value != "dqlitepy");
     if keys.iter().any(|(key, _)| key == "mode") {
         return Err(Error::invalid(
-            "open has no key \"mode\", so leave it out. For a session that only reads, call restrict(\"read_only\") on it, \
-             or dqlitepy_session_restrict in C (docs/using/restrictions.md)",
+            "open has no key \"mode\", so leave it out. For sessions that only read, give each PRAGMA query_only = ON, in a \
+             pool through its setup. Python, Rust and C can also restrict them (docs/using/restrictions.md)",
         ));
     }
     let known = Settings::keys()
@@ -135,7 +141,7 @@ fn settings_of(uri: &mut Uri) -> Result<Settings> {
             "fence is a setting of the extension: give the session a lease instead (docs/using/leases.md)",
         ));
     }
-    if extensions.is_some() && settings.cluster.dir().is_none() {
+    if extensions.is_some() && !settings.cluster.describes_node() {
         return Err(needs_node("extensions"));
     }
     settings.cluster.extensions = extensions;

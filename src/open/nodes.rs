@@ -1,5 +1,6 @@
 //! Keeps the nodes that `open` has started. They outlive their sessions, because the other hosts need their votes.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use crate::db::SharedSession;
 use crate::error::Result;
 use crate::fork::PerProcess;
 use crate::node::Node;
-use crate::settings::Cluster;
+use crate::settings::{Cluster, resolve};
 use crate::{log, sys};
 
 static STARTED: PerProcess<Mutex<Vec<Started>>> = PerProcess::new();
@@ -77,8 +78,13 @@ pub(crate) fn shut_down() -> Result<()> {
     stop(|_| true)
 }
 
+/// `dir` is resolved.
+pub(super) fn stop_on_port_0(dir: &Path) -> Result<()> {
+    stop(|it| it.cluster.chooses_port() && it.cluster.dir().is_some_and(|own| resolve(own) == dir))
+}
+
 /// Stops all chosen nodes, and returns the first failure.
-fn stop(is_chosen: fn(&mut Started) -> bool) -> Result<()> {
+fn stop(is_chosen: impl FnMut(&mut Started) -> bool) -> Result<()> {
     let chosen: Vec<_> = STARTED.get().lock().extract_if(.., is_chosen).collect();
     let mut outcome = Ok(());
     // The oldest handle usually runs the node, and a newer one would take it over.

@@ -15,7 +15,7 @@ from support.seeds import chosen_seed
 
 from .foreign_keys import FAMILY, REBUILD, rows
 
-DEFAULT, KEEP_ROWS, OFF, AT_COMMIT, AT_COMMIT_STRICT, FIXED, NO_MODE = range(7)
+DEFAULT, KEEP_ROWS, OFF, AT_COMMIT, AT_COMMIT_STRICT, FIXED, POOLED, NO_MODE = range(8)
 CHILDREN = "SELECT count(*) FROM c UNION ALL SELECT p FROM n"
 KEPT, LOST = [(3,), (3,)], [(0,), (None,)]
 names = (f"dropped{number}.db" for number in itertools.count())
@@ -77,6 +77,8 @@ def run(connection, script):
     (KEEP_ROWS, "{on}; PRAGMA foreign_keys; {off}; {on}; {rebuild}", LOST, 1),
     (KEEP_ROWS, "{off}; PRAGMA foreign_keys; {on}; {rebuild}", LOST, 1),
     (KEEP_ROWS, "DROP TABLE p; {off}", KEPT, 0),
+    (POOLED, "{on}; BEGIN; {rebuild}; COMMIT", KEPT, 1),
+    (POOLED, "{on}; {off}; {rebuild}", KEPT, 0),
     (OFF, "{on}; BEGIN; {on}; {rebuild}; DELETE FROM p; COMMIT", KEPT, 1),
     (OFF, "{rebuild}; {off}", KEPT, 0),
 ])  # fmt: skip

@@ -35,7 +35,7 @@ const LIKELY_REASONS: &str =
 const OTHER_ENCODING: &[u8] = b"attached databases must use the same text encoding as main database";
 
 /// An explanation that is appended to the error message when the leader does not allow a statement.
-const NOT_REPLICATED: &str = "this PRAGMA, ATTACH or VACUUM INTO does not go with a replicated database, or the session is restricted: leave it out (docs/using/sql.md)";
+const NOT_REPLICATED: &str = "this PRAGMA, ATTACH or VACUUM INTO does not go with a replicated database, or the session is restricted: leave it out. For a copy of the database, use the driver's dump or `dqlitepy backup` (docs/using/sql.md)";
 
 /// SQLite's error code SQLITE_TOOBIG.
 pub const TOO_BIG: i32 = 18;

@@ -9,6 +9,7 @@ mod settings;
 mod spare;
 mod streaming;
 
+use std::any::Any;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
@@ -119,6 +120,8 @@ pub(crate) struct SharedSession {
     pub(crate) numbered: NumberedCalls,
     /// Whether the last managed transaction may run again if it was lost.
     may_repeat: AtomicBool,
+    /// An object of `open` that is dropped when the session is closed.
+    companion: Mutex<Option<Box<dyn Any + Send>>>,
 }
 
 impl SharedSession {
@@ -209,6 +212,7 @@ impl SharedSession {
             interrupts: AtomicU64::new(0),
             numbered: NumberedCalls::default(),
             may_repeat: AtomicBool::new(false),
+            companion: Mutex::default(),
         })
     }
 
@@ -227,6 +231,19 @@ impl SharedSession {
             core.drop_connection("the session was closed");
             *self.hold.lock() = None;
         }
+        // Its end may take long, so it is dropped without the lock.
+        let _companion = self.companion.lock().take();
+    }
+
+    pub(crate) fn set_companion(&mut self, companion: impl Any + Send) {
+        *self.companion.get_mut() = Some(Box::new(companion));
+    }
+
+    /// Returns None unless the session has a companion of this type.
+    pub(crate) fn with_companion<C: Any, T>(&self, look: impl FnOnce(&C) -> T) -> Result<Option<T>> {
+        self.check_open()?;
+        let companion = self.companion.lock();
+        Ok(companion.as_deref().and_then(|it| it.downcast_ref()).map(look))
     }
 
     pub(crate) fn is_closed(&self) -> bool {

@@ -6,6 +6,7 @@ use crate::db::session::failure::code;
 use crate::db::session::saved::{Flag, Saved};
 use crate::db::sql::{Kind as Sql, Statement, Variant};
 use crate::error::Error;
+use crate::log;
 
 /// SQLite's code for a violated foreign key.
 pub(super) const CONSTRAINT_FOREIGNKEY: i32 = 787;
@@ -24,11 +25,14 @@ pub(crate) enum ForeignKeyMode {
     AtCommit { is_strict: bool },
     /// As under `Default`, but no PRAGMA suspends foreign keys. It suits sessions that share their setting.
     Fixed,
+    /// As under `KeepRows`, but an ON is no consent to a cascade, because the OFF before it may have reached another session.
+    Pooled,
 }
 
 /// Why a commit has to look for new orphans. A later variant includes the checks of the earlier ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Check {
+    DroppedTable,
     Pragma,
     Migration,
     /// The commit also refuses new keys to a missing table, or to columns that are not unique.
@@ -50,13 +54,29 @@ pub(super) fn is_mismatch(error: &Error) -> bool {
     error.sqlite_code() == code::ERROR as i32 && error.message().starts_with("foreign key mismatch")
 }
 
+/// How far a pooled session has come since its latest PRAGMA has switched foreign keys off.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Rebuild {
+    #[default]
+    None,
+    Announced,
+    /// A table was dropped in the open transaction.
+    Running,
+    Ended,
+}
+
+const STILL_OFF: &str = "a connection of a pool writes without foreign keys after the rebuild of a table, because it has received \
+    PRAGMA foreign_keys = OFF and no ON. What to do: send both on one connection, or leave both out";
+
 /// What the caller wants. It outlasts the connection.
 #[derive(Clone, Copy, Default)]
 pub(in crate::db) struct ForeignKeys {
     pub(in crate::db) mode: ForeignKeyMode,
     /// Whether the latest PRAGMA has said OFF, even if SQLite has ignored it.
     is_requested_off: bool,
-    /// Whether the latest PRAGMA that took effect has said ON.
+    /// Whether the latest PRAGMA has said ON, even if that has not set `is_switched_on`.
+    is_requested_on: bool,
+    /// Whether the latest PRAGMA that took effect has said ON. It does not change under `ForeignKeyMode::Pooled`.
     is_switched_on: bool,
     /// Whether the latest PRAGMA that took effect has said OFF.
     is_switched_off: bool,
@@ -64,6 +84,7 @@ pub(in crate::db) struct ForeignKeys {
     has_read_default: bool,
     /// Whether the open transaction has changed rows, and so may violate a deferred foreign key.
     may_have_violations: bool,
+    rebuild: Rebuild,
 }
 
 impl ForeignKeys {
@@ -71,9 +92,16 @@ impl ForeignKeys {
     pub(in crate::db) fn keep_rows(&self) -> bool {
         match self.mode {
             ForeignKeyMode::Default | ForeignKeyMode::Fixed => self.is_requested_off,
-            ForeignKeyMode::KeepRows | ForeignKeyMode::AtCommit { .. } => self.is_requested_off || !self.is_switched_on,
+            ForeignKeyMode::KeepRows | ForeignKeyMode::AtCommit { .. } | ForeignKeyMode::Pooled => {
+                self.is_requested_off || !self.is_switched_on
+            }
             ForeignKeyMode::Off => true,
         }
+    }
+
+    /// Returns true if the caller may expect a cascade that DROP TABLE will not run, so that it must not leave orphans.
+    pub(super) fn doubts_consent(&self) -> bool {
+        self.mode == ForeignKeyMode::Pooled && self.is_requested_on && !self.is_switched_on
     }
 
     /// Returns true if the caller has switched foreign keys on, so that DROP TABLE may change the rows of other tables.
@@ -89,13 +117,16 @@ impl ForeignKeys {
 
     pub(super) fn resume(&mut self, saved: &Saved) {
         let mut pragmas = saved.pragmas.iter().rev();
+        let latest = pragmas.find_map(|(_, sql)| Statement::of(sql).requests_foreign_keys());
         *self = Self {
             mode: self.mode,
+            is_requested_on: latest == Some(true) && !saved.has(Flag::KeysRequestedOff),
             is_requested_off: saved.has(Flag::KeysRequestedOff),
             is_switched_on: saved.has(Flag::KeysSwitchedOn),
-            is_switched_off: pragmas.find_map(|(_, sql)| Statement::of(sql).requests_foreign_keys()) == Some(false),
+            is_switched_off: latest == Some(false),
             has_read_default: saved.has(Flag::KeysDefaultRead),
             may_have_violations: false,
+            rebuild: Rebuild::None,
         };
     }
 
@@ -107,6 +138,7 @@ impl ForeignKeys {
             ForeignKeyMode::AtCommit { is_strict: true } => Check::StrictMigration,
             ForeignKeyMode::AtCommit { .. } => Check::Migration,
             _ if suspension.is_active => Check::Pragma,
+            _ if self.doubts_consent() && statement.drops_table() => Check::DroppedTable,
             _ => return,
         };
         if matches!(statement.kind, Sql::Insert | Sql::Change | Sql::Other) {
@@ -119,22 +151,43 @@ impl ForeignKeys {
         let in_transaction = suspension.is_some();
         let changes_rows = matches!(statement.kind, Sql::Insert | Sql::Change);
         self.may_have_violations = in_transaction && (self.may_have_violations || changes_rows);
+        if self.rebuild != Rebuild::None {
+            self.follow_rebuild(statement, in_transaction);
+        }
         if statement.kind != Sql::Pragma {
             return;
         }
         if let Some(is_on) = statement.requests_foreign_keys() {
             // Migration tools read the setting, switch it off, and put back what they have read.
             let restores_default = self.has_read_default && self.is_requested_off;
-            self.is_requested_off = !is_on;
+            (self.is_requested_on, self.is_requested_off) = (is_on, !is_on);
             if let Some(suspension) = suspension {
                 let is_default = !self.is_switched_on && !self.is_switched_off;
                 suspension.is_active = !is_on && is_default && self.mode != ForeignKeyMode::Fixed;
+            } else if self.mode == ForeignKeyMode::Pooled {
+                self.is_switched_off = !is_on;
+                self.rebuild = if is_on { Rebuild::None } else { Rebuild::Announced };
             } else {
                 (self.is_switched_on, self.is_switched_off) = (is_on && !restores_default, !is_on);
                 self.has_read_default &= !self.is_switched_on;
             }
         } else if statement.last_name() == "foreign_keys" {
             self.has_read_default |= !self.is_switched_on && !self.is_requested_off;
+        }
+    }
+
+    #[cold]
+    fn follow_rebuild(&mut self, statement: &Statement<'_>, in_transaction: bool) {
+        let has_dropped = self.rebuild == Rebuild::Running || statement.drops_table();
+        if self.rebuild == Rebuild::Ended && matches!(statement.kind, Sql::Insert | Sql::Change) {
+            log::warn(format_args!("{STILL_OFF}"));
+            self.rebuild = Rebuild::None;
+        } else if has_dropped {
+            self.rebuild = if in_transaction {
+                Rebuild::Running
+            } else {
+                Rebuild::Ended
+            };
         }
     }
 
@@ -152,6 +205,9 @@ impl ForeignKeys {
         } else if statement.renames() {
             // With foreign keys, references follow a table that is moved aside, in spite of PRAGMA legacy_alter_table.
             self.is_requested_off || !self.is_switched_on
+        } else if suspension.is_none() && self.doubts_consent() && statement.drops_table() {
+            // No commit follows that could look for orphans, so the statement runs with foreign keys, and is guarded.
+            false
         } else {
             self.keep_rows() && (statement.variant == Variant::WithoutForeignKeys || statement.drops_table())
         }

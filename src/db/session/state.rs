@@ -61,6 +61,17 @@ impl ConnectionState {
         self.has_other_objects || self.temporary != Temporary::None
     }
 
+    /// Returns the deferred form of a BEGIN that takes the write lock, if `PRAGMA query_only` is on. SQLite would refuse the lock,
+    /// which drivers ask for by default, and which a transaction without writes does not need.
+    #[inline]
+    pub(super) fn without_lock<'a>(&self, begin: &Statement<'a>) -> Option<Statement<'a>> {
+        let mut latest = self.pragmas.iter().rev();
+        let is_deferred = begin.kind == Sql::Begin
+            && latest.find_map(|(_, sql)| Statement::of(sql).switches("query_only")) == Some(true)
+            && begin.begins_with_lock();
+        is_deferred.then(|| begin.with_text("BEGIN"))
+    }
+
     pub(super) fn may_have_dropped_all(&self) -> bool {
         self.temporary == Temporary::Uncertain && !self.has_other_objects
     }

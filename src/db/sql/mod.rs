@@ -189,9 +189,14 @@ impl<'a> Statement<'a> {
 
     /// Returns the value if the statement is `PRAGMA foreign_keys = value`.
     pub(super) fn requests_foreign_keys(&self) -> Option<bool> {
+        self.switches("foreign_keys")
+    }
+
+    /// Returns the value if the statement is `PRAGMA name = value`.
+    pub(super) fn switches(&self, name: &str) -> Option<bool> {
         let mut words = Tokens::new(self.text);
         words.next().filter(|word| word.is("PRAGMA"))?;
-        pragma::foreign_keys(words)
+        pragma::switch(name, words)
     }
 
     /// Returns a copy of a SELECT that is classified as a write with rows.

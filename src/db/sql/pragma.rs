@@ -64,12 +64,12 @@ pub(super) fn lifetime<'a>(rest: impl Iterator<Item = Token<&'a str>>, in_transa
     }
 }
 
-/// Returns the value that a PRAGMA gives to `foreign_keys`, if any. As in SQLite, a value that is not understood means OFF.
-pub(super) fn foreign_keys<'a>(mut rest: impl Iterator<Item = Token<&'a str>>) -> Option<bool> {
+/// Returns the value that a PRAGMA gives to the switch `name`, if any. As in SQLite, a value that is not understood means OFF.
+pub(super) fn switch<'a>(name: &str, mut rest: impl Iterator<Item = Token<&'a str>>) -> Option<bool> {
     let names = rest
         .by_ref()
         .take_while(|token| !matches!(token.text, "(" | "=" | "=="));
-    names.last().filter(|name| Name(name.text) == Name("foreign_keys"))?;
+    names.last().filter(|last| Name(last.text) == Name(name))?;
     let value = Name(rest.find(|token| !matches!(token.text, "=" | "+"))?.text).key();
     let (digits, radix) = value.strip_prefix("0x").map_or((&*value, 10), |digits| (digits, 16));
     let digits = digits.split(|it: char| !it.is_digit(radix)).next()?;

@@ -44,6 +44,8 @@ const NOT_WRAPPED: &[&str] = &[
     // For drivers that hide a pool or follow a fork. A list of addresses takes the entry `used=`.
     "dqlitepy_session_used_cluster",
     "dqlitepy_session_set_used_cluster",
+    "dqlitepy_session_own_test_node",
+    "DQLITEPY_FOREIGN_KEYS_POOLED",
     // For drivers that begin transactions by themselves.
     "dqlitepy_session_offer_lock",
     "dqlitepy_sql_classify",

@@ -24,8 +24,10 @@ const SCHEMA_COUNTS: &str = "WITH t AS (SELECT name FROM main.sqlite_master WHER
     (SELECT count(*) FROM t, pragma_foreign_key_list(t.name, 'main') AS k WHERE lower(k.[table]) NOT IN \
         (SELECT lower(name) FROM t))";
 
-pub(super) const CHOOSE: &str = "To keep them, as for the rebuild of a table, run PRAGMA foreign_keys = OFF before BEGIN. To \
-    let them change, run PRAGMA foreign_keys = ON outside a transaction";
+pub(super) const CHOOSE: &str = "To keep them, as for the rebuild of a table, run PRAGMA foreign_keys = OFF before BEGIN; in \
+    Node.js, use a transaction of the mode \"migration\". To let them change, DELETE the table's rows first";
+pub(super) const POOLED: &str =
+    "To keep them, rebuild the table in one transaction. To let them change, DELETE the table's rows first";
 pub(super) const OLD_LEADER: &str = "A leader that runs go-dqlite cannot switch foreign keys off inside a transaction: run PRAGMA \
     foreign_keys = OFF before the transaction";
 

@@ -9,7 +9,7 @@ use std::time::Instant;
 use dqlitepy_common::sql::quoted_text;
 
 use super::Connection;
-use super::cascade::{CHOOSE, Dropping, OLD_LEADER};
+use super::cascade::{CHOOSE, Dropping, OLD_LEADER, POOLED};
 use super::statements::query_sql;
 use crate::db::session::Attempt;
 use crate::db::session::failure::Failed;
@@ -54,8 +54,9 @@ impl Connection {
         if !wanted.are_off_for(statement, suspension) {
             self.switch_back(deadline)?;
             let is_guarded = drops_table && !wanted.allow_cascade();
+            let advice = if wanted.doubts_consent() { POOLED } else { CHOOSE };
             return is_guarded
-                .then(|| self.begin_guarded_drop(CHOOSE, deadline))
+                .then(|| self.begin_guarded_drop(advice, deadline))
                 .transpose();
         }
         if !self.live.switch.is_known_off && self.can_switch() {
