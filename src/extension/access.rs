@@ -1,5 +1,6 @@
 //! Keeps the extension's route to a cluster, and follows the host's node when it moves between processes.
 
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread;
@@ -17,6 +18,11 @@ use crate::node::{Goal, Keeper, OpenRead, Place, holder};
 use crate::settings::{Cluster, Role};
 
 static ALL: PerProcess<Mutex<Vec<Arc<Access>>>> = PerProcess::new();
+
+/// Returns the directory in which these settings may start a node.
+fn node_dir(cluster: &Cluster) -> Option<&Path> {
+    cluster.dir().filter(|_| cluster.describes_node())
+}
 
 /// Manages how this process reaches one cluster: through an in-process node, or as a network client. It is never dropped.
 pub(super) struct Access {
@@ -47,8 +53,8 @@ impl Access {
         if let Some(known) = all.iter().find(|known| known.cluster == *cluster) {
             return Ok(Arc::clone(known));
         }
-        if let Some(dir) = cluster.dir()
-            && let Some(other) = all.iter().find(|known| known.cluster.dir() == Some(dir))
+        if let Some(dir) = node_dir(cluster)
+            && let Some(other) = all.iter().find(|known| node_dir(&known.cluster) == Some(dir))
         {
             return Err(Error::invalid(format!(
                 "this process already uses the directory {} with another {}",
@@ -128,7 +134,7 @@ impl Access {
             error.kind(),
             Kind::NoLeader | Kind::Timeout | Kind::Unknown | Kind::TransactionLost
         );
-        let dir = (self.cluster.dir()).filter(|_| is_unanswered && error.detail() != Detail::OwnNodeAnswered);
+        let dir = node_dir(&self.cluster).filter(|_| is_unanswered && error.detail() != Detail::OwnNodeAnswered);
         let obstacle = || self.obstacle.get().map(|obstacle| obstacle.message().to_owned());
         match dir.and_then(|dir| holder::describe(dir).or_else(obstacle)) {
             Some(cause) => error.with(cause),

@@ -46,8 +46,6 @@ pub(crate) struct Config {
     pub(crate) has_handed_over: Arc<AtomicBool>,
     /// Whether the node may run in any process that has this setting.
     pub(crate) is_shared: bool,
-    /// Whether this process runs the node for others that share its directory.
-    pub(crate) has_workers: bool,
     /// Whether the settings of the environment and the process have been added. A takeover does not read them again.
     pub(crate) is_complete: bool,
     /// The error for a start that would found a cluster, if this node must only join one or continue with its data.
@@ -95,7 +93,6 @@ impl Config {
             write_refusal: Arc::default(),
             has_handed_over: Arc::default(),
             is_shared: switch_of_environment("DQLITEPY_SHARED")?.unwrap_or(false),
-            has_workers: false,
             is_complete: false,
             founding_refusal: None,
         })

@@ -18,6 +18,7 @@ mod survey;
 pub(crate) mod tests;
 
 pub(crate) use config::{Access, Config, Goal, switch_of_environment};
+pub(crate) use directory::attached::{AttachedNode, Wishes};
 pub(crate) use directory::claims::STARTS;
 pub(crate) use directory::files::{Entry, load_info};
 pub(crate) use directory::inspect::{Directory, Extraction, addresses, extract, inspect, verify};

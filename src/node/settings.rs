@@ -69,7 +69,8 @@ pub(super) const MEMORY_LIMIT: i64 = 6;
 
 #[rustfmt::skip]
 pub(crate) static ALL: &[Setting] = &[
-    // the data directory. Default: none, for a client
+    // the data directory. Without `address`, the process [uses the node of a service](../using/service.md) there.
+    // Default: none, for a client
     argument("dir", "dqlitepy_node_create").value(|it| text(it.dir.display())), // Reload: no
     // where others reach the node. Default: none, for a client
     argument("address", "dqlitepy_node_create").value(|it| text(&it.address)).fixed(1, "address"),

@@ -62,6 +62,8 @@ pub(crate) struct Cluster {
     /// The handle of a node that the caller runs. It takes the place of the other fields.
     pub(crate) adopted: Option<u64>,
     pub(super) node: Option<NodeSettings>,
+    /// The directory of a node that another program runs, if `dir` is given without `address`.
+    pub(super) attached_dir: Option<PathBuf>,
     pub(super) members: Vec<Address>,
     /// The address of a node that another program runs on this host.
     pub(super) local_node: Option<Address>,
@@ -134,7 +136,7 @@ impl Settings {
             settings.local_file = doubt_about_file(path, opener);
         }
         // With these modes SQLite creates no file. A marker or a data directory stands for that file, but mere addresses do not.
-        if settings.cluster.node.is_none()
+        if settings.cluster.dir().is_none()
             && let Some((_, mode)) = pairs.iter().rfind(|(key, _)| key == "mode")
             && matches!(mode.as_str(), "rw" | "ro")
         {
@@ -216,6 +218,7 @@ impl Settings {
         let refuses_plain = node.as_ref().is_some_and(|it| it.config.accepts_plain == Some(false));
         let cluster = Cluster {
             adopted: None,
+            attached_dir: (get("dir").filter(|_| node.is_none())).map(|dir| beside(dir).components().collect()),
             node,
             members,
             local_node: get("local_node")
@@ -226,12 +229,13 @@ impl Settings {
             id: value("cluster_id").map(|it| it.with(ClusterId::parse)).transpose()?,
             extensions: None,
         };
-        if cluster.node.is_none() && cluster.members.is_empty() {
+        if cluster.dir().is_none() && cluster.members.is_empty() {
             return Err(Error::invalid(
-                "set address and dir for a node on this host, cluster for nodes elsewhere, or all three",
+                "set address and dir for a node on this host, cluster for nodes elsewhere, or all three. With dir alone, \
+                 the process uses the node of a service",
             ));
         }
-        if (cluster.local_node.as_ref()).is_some_and(|it| cluster.node.is_some() || !cluster.members.contains(it)) {
+        if (cluster.local_node.as_ref()).is_some_and(|it| cluster.dir().is_some() || !cluster.members.contains(it)) {
             return Err(Error::invalid(
                 "local_node is one of the addresses in cluster, and takes the place of address and dir",
             ));
@@ -358,7 +362,7 @@ fn node(get: Get, beside: &dyn Fn(&str) -> PathBuf, members: &[Address]) -> Resu
     let mut given = settings::ALL.iter().filter_map(|it| Some((it, get(it.key)?)));
     let (Some(address), Some(dir)) = (get("address"), get("dir")) else {
         return given
-            .find(|(it, _)| it.scope != Scope::Clients)
+            .find(|(it, _)| it.scope != Scope::Clients && it.key != "dir")
             .map_or(Ok(None), |(it, _)| Err(needs_node(it.key)));
     };
     let dir: PathBuf = beside(dir).components().collect();

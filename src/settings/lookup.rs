@@ -44,7 +44,12 @@ pub(crate) fn look_up(path: &Path, uri: &[(String, String)], opener: &dyn Opener
             .map_err(Error::invalid)
             .and_then(|it| accept(path, it, uri, opener)),
         // These keys name a replicated database by themselves.
-        None if uri.iter().any(|(key, _)| key == "address" || key == "cluster") => return None,
+        None if uri
+            .iter()
+            .any(|(key, _)| ["address", "cluster", "dir"].contains(&key.as_str())) =>
+        {
+            return None;
+        }
         None if marker::trace(path).symlink_metadata().is_ok() => {
             (size == 0 || opener.read_start(1).is_some()).then(|| Err(lost(path, size)))?
         }
@@ -169,7 +174,8 @@ fn check_dir(path: &Path, origin: Option<&Path>, content: &Content) -> Result<Op
     if let Some((_, doubt)) = content.doubts.iter().find(|(key, _)| key == "dir") {
         return Err(Error::invalid(doubt));
     }
-    if content.get("dir").is_some_and(|dir| dir.starts_with('/')) {
+    // Without an address, the marker starts no node.
+    if content.get("address").is_none() || content.get("dir").is_some_and(|dir| dir.starts_with('/')) {
         return Ok(None);
     }
     let is_alone = content.get("cluster").is_none_or(|members| !members.contains(','));

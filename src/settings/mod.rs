@@ -1,6 +1,7 @@
 //! Turns a URI or a marker into a database's name and a node or a client, for `open` and the extension. `node::settings` has the
 //! table of a node's settings.
 
+mod attach;
 mod keys;
 mod lookup;
 mod opener;

@@ -33,7 +33,14 @@ pub(crate) enum Role<'a> {
 impl Cluster {
     /// Returns the data directory of this host's node, if the settings name one.
     pub(crate) fn dir(&self) -> Option<&Path> {
-        self.config().map(|it| it.dir.as_path())
+        self.config()
+            .map(|it| it.dir.as_path())
+            .or(self.attached_dir.as_deref())
+    }
+
+    /// Returns true if the settings have all that this process needs to run the node.
+    pub(crate) fn describes_node(&self) -> bool {
+        self.node.is_some()
     }
 
     fn config(&self) -> Option<&Config> {
@@ -70,6 +77,9 @@ impl Cluster {
     }
 
     pub(crate) fn role(&self) -> Result<Role<'_>> {
+        if let Some(dir) = self.dir_to_attach() {
+            return Ok(Role::Client(self.attach(dir)?, None));
+        }
         let tls = self.tls.as_ref().map(Tls::new).transpose()?;
         let Some(settings) = self.config() else {
             return Ok(Role::Client(self.client(self.members.clone(), tls)?, None));

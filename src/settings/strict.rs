@@ -70,7 +70,7 @@ impl Settings {
 /// it may be a backup, or the program may be about to load it.
 fn check_local_file(path: &Path, settings: &Settings) -> Result<()> {
     let has_file = path.metadata().is_ok_and(|it| it.is_file() && it.len() > 0);
-    let dir = settings.cluster.dir();
+    let dir = settings.cluster.dir().filter(|_| settings.cluster.describes_node());
     if has_file && dir.is_some_and(|it| !it.join("dqlite-lock").exists()) {
         return Err(Error::invalid(format!(
             "{} is a local file, whose data the new node would not have. What to do: replicate it with `dqlitepy convert`, or \

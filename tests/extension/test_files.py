@@ -247,7 +247,7 @@ def test_a_uri_names_the_same_database(db, node, tmp_path):
         ("2\ncluster = a:1\nend\n", "later release"),
         ("1\naddress = a:1\ndir = data # here\nend\n", "quotes or a comment"),
         ("1\nend\n", "set address and dir"),
-        ("1\ndir = data\nend\n", "both address and dir"),
+        ("1\ndir = data\nvoters = 5\nend\n", "both address and dir"),
         ("1\ncluster = a:1\ncluster = b:1\nend\n", "exactly one value"),
         ("1\ncluster = a:1\nread_mode = fast\nend\n", "read_mode=fast"),
         ("1\ncluster = a:1\ntimeout_ms = soon\nend\n", "timeout_ms"),

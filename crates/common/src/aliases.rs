@@ -26,9 +26,10 @@ pub struct Target {
 
 impl Target {
     /// Identifies a database from the `content` of the marker at `path`. A marker is a text file that stands in for a SQLite file.
-    /// Returns None if the marker has no address or sets `alias = yes`. That setting lets several markers refer to one database.
+    /// Returns None if the marker names no node or sets `alias = yes`. That setting lets several markers refer to one database.
     pub fn of(path: &Path, content: &Content) -> Option<Self> {
-        let addresses = content.get("address").or(content.get("cluster"))?.split(',');
+        let addresses = content.get("address").or(content.get("cluster"));
+        let addresses = addresses.or(content.get("dir").and(Some("")))?.split(',');
         let mut addresses: Vec<String> = addresses.map(|address| address.trim().to_owned()).collect();
         addresses.retain(|address| !address.is_empty());
         addresses.sort();

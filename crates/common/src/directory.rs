@@ -1,10 +1,17 @@
 //! Creates the data directory of a node that is configured in a marker file (a text file that names a replicated database), and
-//! resolves the paths of data directories.
+//! resolves the paths of data directories. Also tells whether a service owns one.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, fchown};
 use std::path::{Path, PathBuf};
+
+/// The file with which `dqlitepy serve --service` says that only it starts the directory's node.
+pub const SERVICE_RECORD: &str = "owned-by-service";
+
+pub fn is_owned_by_service(dir: &Path) -> bool {
+    dir.join(SERVICE_RECORD).symlink_metadata().is_ok()
+}
 
 /// Opens the directory `dir`, first creating it and its parents if they are missing. If the process runs as root, each new
 /// directory gets the owner of its parent, so that the application's user can still access it.

@@ -188,8 +188,8 @@ fn settings_of(opening: &Opening, path: &Path, is_strict: bool) -> Option<Result
     if value("address").or(value("cluster")).is_some() {
         return Some(of_uri());
     }
-    // A local file would ignore a fence. `of_uri` reports that the cluster is missing.
-    let needs_cluster = value("vfs") == Some(NAME.to_bytes()) || value("fence").is_some();
+    // A local file would ignore a fence or a directory. `of_uri` reports a missing cluster.
+    let needs_cluster = value("vfs") == Some(NAME.to_bytes()) || value("fence").or(value("dir")).is_some();
     look_up(path, &pairs, opening).or_else(|| needs_cluster.then(of_uri))
 }
 

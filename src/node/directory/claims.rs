@@ -27,6 +27,7 @@ const SERVING: Range<i64> = FIRST..FIRST + 1;
 const HANDLES: Range<i64> = FIRST + 2..FIRST + 3;
 const EXTENSIONS: Range<i64> = FIRST + 4..FIRST + 5;
 const READS: Range<i64> = FIRST + 6..FIRST + 7;
+const LOADING: Range<i64> = FIRST + 8..FIRST + 9;
 const WIDTH: i64 = 1 << 52;
 /// The node's process claims the start of this range plus the time at which it has begun to leave, in milliseconds since boot.
 const LEAVING: Range<i64> = FIRST + 253 * WIDTH..FIRST + 254 * WIDTH;
@@ -172,6 +173,15 @@ impl Claims {
 
     pub(crate) fn sees_reads(&self) -> bool {
         sys::locked_byte(&self.0, READS).is_some()
+    }
+
+    /// Says that the node is starting, so its port may be open and not answer yet.
+    pub(crate) fn announce_loading(&self) {
+        sys::share_bytes(&self.0, LOADING);
+    }
+
+    pub(crate) fn sees_loading(&self) -> bool {
+        sys::locked_byte(&self.0, LOADING).is_some()
     }
 
     pub(crate) fn announce_leaving(&self) {

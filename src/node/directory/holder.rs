@@ -14,6 +14,15 @@ use crate::node::directory::files;
 /// process is found.
 pub(crate) fn describe(dir: &Path) -> Option<String> {
     let pid = flock::holder(&dir.join(files::LOCK)).or_else(|| flock::holder(dir));
+    describe_holder(dir, pid)
+}
+
+/// Like `describe`, for a process that is attached to the node. It ignores processes that only wait to run it.
+pub(super) fn describe_service(dir: &Path) -> Option<String> {
+    describe_holder(dir, flock::holder(&dir.join(files::LOCK)))
+}
+
+fn describe_holder(dir: &Path, pid: Option<u32>) -> Option<String> {
     let pid = pid.filter(|pid| *pid != process::id());
     let Some(network) = describe_network(dir, pid) else {
         return pid.map(describe_process);

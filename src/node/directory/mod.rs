@@ -1,6 +1,7 @@
 //! Reads and writes the files of a data directory.
 
 pub(super) mod access;
+pub(super) mod attached;
 pub(super) mod busy;
 pub(super) mod claims;
 pub(super) mod cluster_identity;

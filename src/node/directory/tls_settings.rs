@@ -24,6 +24,8 @@ const TELL_AGAIN: Duration = Duration::from_secs(10);
 
 const CERTIFICATE: &str = "cluster.crt";
 pub(crate) const KEY: &str = "cluster.key";
+/// A client's certificate and key, which a node with a TLS secret derives for the programs of its host.
+const PROGRAM: &str = "program.pem";
 /// The node's previous certificate and key. They only sign a recovery, and admit nobody.
 const FORMER: &str = "former.pem";
 /// The file with the certificates against which the node verifies its clients. Used only if the node's own certificate is in its
@@ -122,6 +124,23 @@ pub(crate) fn of_directory(dir: &Path, named: &Pools) -> Result<Option<Arc<Tls>>
     let mut pools = pools(dir, named);
     pools.push(pool_file(dir, Rights::Client, CLIENTS));
     without_pools(dir)?.for_node(pools).map(Some)
+}
+
+/// Returns the directory's files with which an attached process connects. It prefers those with fewer rights.
+pub(super) fn files_for_client(dir: &Path) -> Option<Settings> {
+    let mut pairs = [(PROGRAM, PROGRAM), (CERTIFICATE, KEY)].into_iter();
+    let (certificate, key) = pairs.find(|(name, _)| dir.join(name).symlink_metadata().is_ok())?;
+    Some(Settings {
+        certificate: text(dir, certificate),
+        key: text(dir, key).into(),
+        ..Settings::default()
+    })
+}
+
+pub(super) fn load_for_client(files: &Settings) -> Result<Arc<Tls>> {
+    let tls = Tls::new(files)?;
+    tls.set_accepts_plain(switch_of_environment("DQLITEPY_TLS_PLAIN")? == Some(true));
+    Ok(tls)
 }
 
 fn without_pools(dir: &Path) -> Result<Arc<Tls>> {

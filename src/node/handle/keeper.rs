@@ -46,7 +46,7 @@ pub(crate) enum Place {
     Here(Arc<Connector>),
     /// Another keeper runs the node, or a takeover is in progress.
     Elsewhere,
-    /// A program without a keeper, such as `dqlitepy serve`, has the node's files.
+    /// A program without a keeper, such as `dqlitepy serve`, has the node's files, or has recorded that it owns them.
     Unshared,
     /// The last start has failed. The keeper tries again.
     Failed(Error),
@@ -89,7 +89,6 @@ impl Keeper {
     pub(crate) fn begin(node: Node, goal: Goal, on_move: impl Fn(&Place) + Send + Sync + 'static) -> Result<Arc<Self>> {
         let dir = node.config.lock().dir.clone();
         node.config.lock().is_shared = false;
-        node.config.lock().has_workers = true;
         let open = || directory::open(&dir).map_err(|error| Error::invalid(format!("dir {}: {error}", dir.display())));
         let keeper = Arc::new(Self {
             node,
@@ -186,7 +185,8 @@ impl Keeper {
                 continue;
             }
             let yields = self.contradicts_handles();
-            match (!yields && !self.is_in_use()).then(|| self.run(goal)) {
+            let is_owned = goal == Goal::Serve && !self.has_node() && directory::is_owned_by_service(&self.dir);
+            match (!yields && !is_owned && !self.is_in_use()).then(|| self.run(goal)) {
                 None if yields => {
                     self.release();
                     self.set(Place::Elsewhere);

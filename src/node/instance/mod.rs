@@ -158,9 +158,7 @@ impl Instance {
 
     /// Starts the engine and opens the listener in front of it.
     fn open_core(&self, mut socket: ListenSocket) -> Result<()> {
-        if self.config.has_workers {
-            socket.admit_workers(&self.me.address);
-        }
+        socket.admit_workers(&self.me.address);
         let set = &self.config.options;
         let options = engine::Options {
             id: self.me.id,

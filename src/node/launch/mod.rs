@@ -3,6 +3,7 @@
 
 mod steps;
 
+use std::fs::File;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock, Weak};
@@ -16,6 +17,7 @@ use crate::limits;
 use crate::log;
 use crate::node::config::{Config, Goal};
 use crate::node::directory::busy::DirectoryGuard;
+use crate::node::directory::claims::Claims;
 use crate::node::instance::Instance;
 use crate::node::start::arrival::{self, Arrival};
 use crate::node::survey::Surveyor;
@@ -151,6 +153,10 @@ impl<T: Started> Launch<T> {
     /// Starts the node. A normal start (`Goal::Serve`) is retried while it fails with `Kind::NoLeader`, which means that the
     /// node's host name does not resolve yet or that the configured peers do not answer. Such a failure has no side effects.
     pub(crate) fn start_here(&self, config: &Config) -> Result<Arc<Instance>> {
+        // Attached processes use the other members meanwhile. With a slash, only a directory is opened, and no pipe can block.
+        let _loading = File::open(config.dir.join(""))
+            .map(Claims)
+            .inspect(Claims::announce_loading);
         let pause = |obstacle: Error| {
             let (before, is_urgent) = (self.obstacle(), obstacle.detail() == Detail::NeedsOperator);
             if before.is_none_or(|it| is_urgent && it.detail() != Detail::NeedsOperator) {

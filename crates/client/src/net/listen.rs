@@ -39,7 +39,7 @@ impl ListenSocket {
         addresses.all(peer::finds_listener)
     }
 
-    /// Adds a Unix socket for the processes that share the node at `address`, unless the node has the Unix socket of a loopback
+    /// Adds a Unix socket for the processes that share or attach to the node at `address`, unless the node has the Unix socket of a loopback
     /// port already.
     pub fn admit_workers(&mut self, address: &str) {
         if !self

@@ -4,8 +4,8 @@
 //! The socket's name is derived from the address and is in the abstract namespace. It needs no cleanup, and only
 //! processes in the same network namespace see it.
 //!
-//! A shared node without a loopback port has a *socket for workers* instead. It has another name, which only the processes that share
-//! the node look for. TLS applies there as on the port, because a container can have the node's user and network without its key.
+//! A node without a loopback port has a *socket for workers* instead. It has another name, which only the processes that use its
+//! directory look for. TLS applies there as on the port, because a container can have the node's user and network without its key.
 
 use std::net::SocketAddr;
 

@@ -63,6 +63,8 @@ struct Patience {
 /// leader, and the leader that each of them names. If that finds no leader, the connector asks many nodes in parallel.
 const QUICK_QUESTIONS: usize = 4;
 
+const DIRECTORY_POLL: Duration = Duration::from_millis(50);
+
 impl Connector {
     pub fn new(local: Option<Arc<dyn Local>>, addresses: Vec<Address>) -> Self {
         Self::counted(local, addresses, Metrics::new())
@@ -202,12 +204,12 @@ impl Connector {
     }
 
     pub fn host_node(&self) -> Option<&HostNode> {
-        self.host_node.as_deref()
+        (self.host_node.as_deref()).or_else(|| self.dialer.attachment().map(|it| &it.node))
     }
 
     /// Returns the address of the node that this process shares through its directory.
     pub fn shared_node(&self) -> Option<&str> {
-        self.dialer.shared.as_deref()
+        self.dialer.shared_node()
     }
 
     pub fn runs_node(&self) -> bool {
@@ -220,7 +222,7 @@ impl Connector {
     }
 
     pub fn tls(&self) -> Option<&Arc<Tls>> {
-        self.dialer.tls.as_ref()
+        self.dialer.tls()
     }
 
     /// Returns true if the host's node is the last known leader.
@@ -232,7 +234,7 @@ impl Connector {
     /// Returns the address of the node of this process or host.
     pub fn own_node(&self) -> Option<&str> {
         let in_process = self.dialer.local.as_ref().map(|local| local.address());
-        in_process.or_else(|| self.host_node().map(|node| node.address.as_str()))
+        (in_process.filter(|it| !it.is_empty())).or_else(|| self.host_node().map(|node| node.address.as_str()))
     }
 
     /// Returns true if this host has a node, and another one is the last known leader.
@@ -266,6 +268,7 @@ impl Connector {
 
     /// Like `leader`, but uses `waiting` to interrupt the search, instead of the connector's own interrupt handle.
     pub(crate) fn leader_for(&self, waiting: &WakeSlot, deadline: Instant) -> Result<(Conn, String)> {
+        self.await_directory(waiting, deadline)?;
         let found = match self.quickly(waiting, deadline)? {
             Some(found) => Ok(found),
             None => Search::new(&self.inquirer(), self.candidates(), deadline)
@@ -287,6 +290,19 @@ impl Connector {
                 let hint = local.and_then(|it| it.obstacle(error.detail() == Detail::OwnNodeAnswered));
                 hint.into_iter().fold(error, Error::with)
             })
+    }
+
+    /// Waits until the local node's address is known. A process may start before the service to which it is attached.
+    fn await_directory(&self, waiting: &WakeSlot, deadline: Instant) -> Result<()> {
+        loop {
+            match self.dialer.local.as_ref().map_or(Ok(()), |local| local.locate()) {
+                Err(absent) if absent.kind() == Kind::NoLeader && Instant::now() < deadline => {
+                    let time = DIRECTORY_POLL.min(deadline.saturating_duration_since(Instant::now()));
+                    waiting.pause(time).map_err(|error| error.with(absent.message()))?;
+                }
+                located => return located,
+            }
+        }
     }
 
     /// Connects to the leader that has replaced the one at `former`, if a call has found one and it still leads. A leader that is
@@ -347,7 +363,8 @@ impl Connector {
         if self.choice.excludes(&introduction) || ids.is_some_and(|(ours, theirs)| ours != theirs) {
             return unused("belongs to another cluster");
         }
-        if let Err(conflict) = introduction.check_release() {
+        let checked = introduction.check_release();
+        if let Err(conflict) = checked.and_then(|()| self.dialer.check_answer(&node.address, &introduction)) {
             return unused(conflict.message());
         }
         // A leader may have founded a cluster of its own, so it has to pass the checks of the search.

@@ -11,6 +11,7 @@ use crate::client::connection::cluster_id::ClusterId;
 use crate::client::connection::interrupt::WakeSlot;
 use crate::client::connection::{Conn, before_fallback};
 use crate::client::leader::contacts::Contacts;
+use crate::client::leader::host_node::Attachment;
 use crate::client::leader::introduction::{Introduction, introduce};
 use crate::client::leader::read_index::ReadIndex;
 use crate::error::{Error, Kind, Result};
@@ -19,10 +20,23 @@ use crate::metrics::Metrics;
 use crate::net::{self, Address, Stream};
 use crate::tls::Tls;
 
-/// The node that this process runs or shares. Connections within the process bypass its listening socket.
+/// The node that this process runs, shares or is attached to. Connections within the process bypass its listening socket.
 pub trait Local: Send + Sync {
-    /// Returns the node's address in the cluster.
+    /// Returns the node's address in the cluster. It may be empty until `locate` has succeeded.
     fn address(&self) -> &str;
+    /// Learns the node's present address and certificate, if only its directory has them. Fails with `Kind::NoLeader` while the
+    /// directory has no node.
+    fn locate(&self) -> Result<()> {
+        Ok(())
+    }
+    /// Returns what `locate` has learnt. It takes the place of the connector's own settings.
+    fn attachment(&self) -> Option<&Attachment> {
+        None
+    }
+    /// Fails if `node`, which has answered at this node's address, is another one.
+    fn check_answer(&self, _node: &Introduction) -> Result<()> {
+        Ok(())
+    }
     /// Returns false while another process runs the node, which is then reached at its address.
     fn is_in_process(&self) -> bool {
         true
@@ -76,6 +90,24 @@ impl Dialer {
         &self.call
     }
 
+    pub(super) fn attachment(&self) -> Option<&Attachment> {
+        self.local.as_ref()?.attachment()
+    }
+
+    pub(super) fn tls(&self) -> Option<&Arc<Tls>> {
+        self.attachment().map_or(self.tls.as_ref(), |it| it.tls.as_ref())
+    }
+
+    pub(super) fn shared_node(&self) -> Option<&str> {
+        (self.shared.as_deref()).or_else(|| self.attachment().map(Attachment::address))
+    }
+
+    /// Lets the local node check an answer from its own address.
+    pub(super) fn check_answer(&self, address: &str, node: &Introduction) -> Result<()> {
+        let local = self.local.as_ref().filter(|it| it.address() == address);
+        local.map_or(Ok(()), |it| it.check_answer(node))
+    }
+
     /// Connects to the member at `address`. Any node may have taken the port of a stopped member, so this fails with
     /// `Kind::Misuse` if the node there reports another cluster or an incompatible release. A node without a cluster id passes.
     pub fn dial_member(&self, address: &str, deadline: Instant) -> Result<(Conn, Introduction)> {
@@ -114,7 +146,7 @@ impl Dialer {
     }
 
     fn dial_directly(&self, address: &str, deadline: Instant) -> Result<Conn> {
-        let is_shared = self.shared.as_deref() == Some(address);
+        let is_shared = self.shared_node() == Some(address);
         if is_shared && let Some(stream) = self.inside.as_ref().and_then(|dial| dial()) {
             return Ok(Conn::counted(stream, Arc::clone(&self.metrics)));
         }
@@ -124,7 +156,11 @@ impl Dialer {
         };
         let stream = match &self.local {
             Some(local) if local.address() == address && local.is_in_process() => local.dial()?,
-            _ => connect(&Address::parse_peer(address, "address")?, self.tls.as_deref(), deadline)?,
+            _ => connect(
+                &Address::parse_peer(address, "address")?,
+                self.tls().map(Arc::as_ref),
+                deadline,
+            )?,
         };
         Ok(Conn::counted(stream, Arc::clone(&self.metrics)))
     }
@@ -136,7 +172,7 @@ impl Dialer {
         let place = Address::parse_peer(address, "address").ok()?;
         let deadline = deadline.min(Instant::now() + limits::PROBE);
         let found =
-            self.tls.is_none() && error.kind() == Kind::Retry && !is_local && net::expects_tls(&place, deadline);
+            self.tls().is_none() && error.kind() == Kind::Retry && !is_local && net::expects_tls(&place, deadline);
         let text = "it expects TLS, and this connection was made without it: add --tls-secret (API: dqlitepy_set_tls)";
         found.then(|| Error::invalid(text))
     }

@@ -1,12 +1,32 @@
 //! Describes the node that another process runs on this host, and avoids it for a while after it has failed to answer.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use crate::tls::Tls;
+
 const SHORTEST_PAUSE: Duration = Duration::from_secs(5);
 /// A host may be unable to reach its own public address. Its reads must not wait for that often.
 const LONGEST_PAUSE: Duration = Duration::from_secs(300);
+
+/// The address of the host's node and the certificate for it, as its data directory gives them.
+pub struct Attachment {
+    pub(super) node: HostNode,
+    pub(super) tls: Option<Arc<Tls>>,
+}
+
+impl Attachment {
+    pub fn new(address: String, tls: Option<Arc<Tls>>) -> Self {
+        let node = HostNode::new(address);
+        Self { node, tls }
+    }
+
+    pub fn address(&self) -> &str {
+        &self.node.address
+    }
+}
 
 pub struct HostNode {
     pub(super) address: String,

@@ -97,6 +97,7 @@ impl Inquirer {
         }
         self.choice.check_node(&node)?;
         node.check_release()?;
+        self.dialer.check_answer(address, &node)?;
         if self.needs_proof(address) && node.identity.as_ref().is_some_and(|it| !contacts.admits(address, it)) {
             return Err(Error::internal(FOREIGN));
         }

@@ -7,7 +7,7 @@ pub(super) mod connector;
 mod contacts;
 pub(super) mod dialer;
 pub(super) mod expected;
-mod host_node;
+pub(super) mod host_node;
 pub(super) mod inquirer;
 pub(super) mod introduction;
 mod probes;
