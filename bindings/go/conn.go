@@ -6,11 +6,17 @@ import (
 	"context"
 	"database/sql"
 	"database/sql/driver"
+	"errors"
 	"fmt"
+	"strings"
+	"time"
 )
 
 // A connection keeps a request's buffer up to this size for the next one.
 const keptBuffer = 64 << 10
+
+// The pause before another wait for the write lock, which matters if the busy timeout is 0.
+const busyPause = 10 * time.Millisecond
 
 // No call that runs SQL returns driver.ErrBadConn, which the pool would retry. The session itself repeats what is safe.
 type conn struct {
@@ -20,6 +26,10 @@ type conn struct {
 	buffer    []byte
 	// The queue in which the open transaction has its turn, or nil.
 	transaction *queue
+	// Whether Driver.Open has made the connector for this connection alone.
+	ownsConnector bool
+	// The value of poolKeys.switches after this connection's PRAGMA foreign_keys = OFF, or 0.
+	keysOffAt int64
 }
 
 var (
@@ -43,17 +53,76 @@ func (c *conn) run(ctx context.Context, how action, query string, args []driver.
 		c.buffer = request
 	}
 	if c.transaction != nil {
-		return c.send(ctx, how, request)
+		if c.keepRowsFor(query) {
+			defer c.usePooledForeignKeys()
+		}
+		bytes, rest, err := c.sendOrLeave(ctx, how, request, c.mayLeave(ctx, query))
+		if c.left != nil {
+			c.buffer = nil
+		}
+		return bytes, rest, err
 	}
-	line := c.connector.writes
-	if isRead(query) {
+	// The first statement suffices to choose a queue.
+	line, first := c.connector.writes, kindOf(query)
+	if first == kindSelect || first == kindPragma {
 		line = c.connector.reads
 	}
 	if err := c.enter(ctx, line); err != nil {
 		return nil, 0, err
 	}
 	defer line.leave()
-	return c.sendAlone(ctx, how, request)
+	if first == kindPragma {
+		defer c.noteForeignKeys(query)
+	} else if c.keepRowsFor(query) {
+		defer c.usePooledForeignKeys()
+	}
+	for {
+		bytes, rest, err := c.sendAlone(ctx, how, request)
+		// The earlier statements of a script are committed.
+		if err == nil || !isSingle(query) || !waitsLonger(ctx, err) {
+			return bytes, rest, err
+		}
+	}
+}
+
+// isSingle may take one statement for several, but never the reverse.
+func isSingle(query string) bool { return !strings.Contains(strings.TrimRight(query, "; \t\r\n"), ";") }
+
+func isSelect(query string) bool { return isSingle(query) && kindOf(query) == kindSelect }
+
+// mayLeave tells whether the end of the context should leave the statement running, to save its transaction.
+func (c *conn) mayLeave(ctx context.Context, query string) bool {
+	return c.transaction != nil && ctx.Done() != nil && isSelect(query)
+}
+
+// waitsLonger tells whether to repeat a call, because it has not got the write lock and its context has a deadline.
+// The repetition reports the context's end.
+func waitsLonger(ctx context.Context, err error) bool {
+	var failure *Error
+	if _, hasDeadline := ctx.Deadline(); !hasDeadline || !errors.As(err, &failure) || failure.SQLiteCode != ErrBusy {
+		return false
+	}
+	pause(ctx, busyPause)
+	return true
+}
+
+func pause(ctx context.Context, length time.Duration) {
+	timer := time.NewTimer(length)
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+	case <-ctx.Done():
+	}
+}
+
+// sendPatiently sends a request that does nothing without the write lock.
+func (s *session) sendPatiently(ctx context.Context, how action, request []byte) ([]byte, error) {
+	for {
+		bytes, _, err := s.send(ctx, how, request)
+		if err == nil || !waitsLonger(ctx, err) {
+			return bytes, err
+		}
+	}
 }
 
 // enter waits for a turn, and gives the connection its session. After a success the caller must leave the queue.
@@ -96,11 +165,19 @@ func (c *conn) ExecContext(ctx context.Context, query string, args []driver.Name
 }
 
 func (c *conn) QueryContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Rows, error) {
+	margin := marginOf(ctx)
 	bytes, rest, err := c.run(ctx, actionQuery, query, args)
 	if err != nil {
 		return nil, err
 	}
 	found := &rows{ctx: ctx, session: c.session, handle: rest, hasMore: rest != 0}
+	found.mayLeave = rest != 0 && c.mayLeave(ctx, query)
+	found.commits = c.transaction == nil && ctx.Done() != nil && !isSelect(query)
+	// database/sql hides the rows once the context ends, and reports only that, as if nothing was written.
+	if cause := endWithin(ctx, margin); found.commits && cause != nil {
+		_ = found.Close()
+		return nil, unreadWrite(cause)
+	}
 	found.begin(bytes)
 	return found, nil
 }
@@ -121,13 +198,14 @@ func (c *conn) ResetSession(context.Context) error {
 	}
 	// A session that has lost its settings is replaced, because only a new connection runs the setup.
 	lacksSetup := c.hasLostSettings && len(c.connector.setup) > 0
-	if c.isDead || lacksSetup || (c.inTransaction() && c.rollBack() != nil) {
+	if c.isDead || lacksSetup || c.hasMissedOn() || (c.inTransaction() && c.rollBack() != nil) {
 		return driver.ErrBadConn
 	}
 	return nil
 }
 
 func (s *session) rollBack() error {
+	s.stopLeft()
 	_, _, err := s.send(context.Background(), actionRollback, nil)
 	return err
 }
@@ -144,6 +222,9 @@ func (c *conn) Close() error {
 		c.close()
 	}
 	c.endTurn()
+	if c.ownsConnector {
+		return c.connector.Close()
+	}
 	return nil
 }
 
@@ -163,7 +244,7 @@ func (c *conn) BeginTx(ctx context.Context, options driver.TxOptions) (driver.Tx
 	if err := c.enter(ctx, line); err != nil {
 		return nil, err
 	}
-	if _, _, err := c.send(ctx, how, nil); err != nil {
+	if _, err := c.sendPatiently(ctx, how, nil); err != nil {
 		line.leave()
 		return nil, err
 	}

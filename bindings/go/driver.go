@@ -32,15 +32,18 @@ func Shutdown() error {
 }
 
 // Driver is registered as "dqlitepy". Its names are the URIs and markers of docs/using/open.md.
-type Driver struct{}
+type Driver struct {
+	// The connector of the sql.DB that has returned this value, or nil.
+	of *connector
+}
 
 // Open returns one connection.
 func (Driver) Open(uri string) (driver.Conn, error) {
-	once, err := NewConnector(uri)
+	once, err := newConnector(uri, nil)
 	if err != nil {
-		return nil, err
+		return nil, explainName(uri, err)
 	}
-	return once.Connect(context.Background())
+	return &conn{connector: once, ownsConnector: true}, nil
 }
 
 // OpenConnector is NewConnector without statements.
@@ -51,11 +54,16 @@ type connector struct {
 	setup     []string
 	shutdowns int
 	cluster   *usedCluster
+	// An idle session that keeps a node on port 0 running while the pool has no connection. A lease's pool has none.
+	anchor *session
+	// The lease that fences all connections, or nil.
+	lease *Lease
+	keys  poolKeys
 	queues
 }
 
 // NewConnector starts the node of uri without waiting for other hosts, and returns a connector for sql.OpenDB.
-// Each new connection first runs the statements of setup, such as PRAGMAs.
+// Each new connection first runs the statements of setup, such as PRAGMAs. A node on port 0 stops when its last sql.DB is closed.
 func NewConnector(uri string, setup ...string) (driver.Connector, error) {
 	made, err := newConnector(uri, setup)
 	if err != nil {
@@ -85,15 +93,29 @@ func newConnector(uri string, setup []string) (*connector, error) {
 	}
 	lifetime.RLock()
 	defer lifetime.RUnlock()
-	first, err := openSession(uri, nil)
+	anchor, err := openSession(uri, nil)
 	if err != nil {
 		return nil, err
 	}
-	first.close()
-	return &connector{uri, append([]string(nil), setup...), lifetime.shutdowns, new(usedCluster), newQueues()}, nil
+	return &connector{
+		uri:       uri,
+		setup:     append([]string(nil), setup...),
+		shutdowns: lifetime.shutdowns,
+		cluster:   new(usedCluster),
+		anchor:    anchor,
+		queues:    newQueues(),
+	}, nil
 }
 
-func (*connector) Driver() driver.Driver { return Driver{} }
+func (c *connector) Driver() driver.Driver { return Driver{c} }
+
+// Close is called by sql.DB.Close.
+func (c *connector) Close() error {
+	if c.anchor != nil {
+		c.anchor.close()
+	}
+	return nil
+}
 
 func (c *connector) Connect(context.Context) (driver.Conn, error) { return &conn{connector: c}, nil }
 
@@ -102,6 +124,12 @@ func (c *connector) start(ctx context.Context) (*session, error) {
 	opened, err := c.open()
 	if err != nil {
 		return nil, err
+	}
+	if c.lease != nil {
+		if err := c.lease.fence(opened); err != nil {
+			opened.close()
+			return nil, err
+		}
 	}
 	for _, statement := range c.setup {
 		request, err := appendEntry(nil, statement, nil)
@@ -113,6 +141,7 @@ func (c *connector) start(ctx context.Context) (*session, error) {
 			return nil, err
 		}
 	}
+	opened.usePooledForeignKeys()
 	opened.hasTemporarySetup = opened.hasTemporaryState()
 	return opened, nil
 }

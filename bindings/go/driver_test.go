@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"database/sql/driver"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -111,6 +112,47 @@ func TestErrorsHaveCodes(t *testing.T) {
 	var found *dqlitepy.Error
 	equal(t, errors.As(err, &found) && found.Code == 1019, true)
 	equal(t, dqlitepy.ErrUnknown.Error()+" "+found.SQLiteCode.Error(), "DQLITEPY_UNKNOWN SQLITE_CONSTRAINT_UNIQUE")
+}
+
+// GORM's TranslateError reads an error in this way.
+func TestAnErrorHasTheJSONOfGoSqlite3(t *testing.T) {
+	var found struct{ Code, ExtendedCode, SQLiteCode int }
+	must(0, json.Unmarshal(must(json.Marshal(errorOf(open(t).Exec("INSERT INTO t VALUES (1), (1)")))), &found))
+	equal(t, []int{found.Code, found.ExtendedCode, found.SQLiteCode}, []int{1019, 2067, 2067})
+}
+
+func TestEachBooleanButZeroIsTrue(t *testing.T) {
+	db := open(t)
+	must(db.Exec("CREATE TABLE u (flag BOOLEAN); INSERT INTO u VALUES (-1), (2), (0)"))
+	rows := must(dqlitepy.RunWhole(background, db, dqlitepy.Statement{SQL: "SELECT flag FROM u"}))[0].Rows
+	equal(t, rows, [][]any{{true}, {true}, {false}})
+}
+
+func TestTheTimesOfOtherDriversAreScanned(t *testing.T) {
+	db, expected := open(t), time.Date(2026, 3, 1, 8, 1, 20, 0, time.UTC)
+	must(db.Exec("CREATE TABLE u (a DATETIME, b timestamp with time zone, c TIMESTAMPTZ, d DATETIME(3))"))
+	for _, value := range []any{
+		expected, "2026-03-01 08:01:20 +0000 UTC", "2026-03-01 05:01:20.0 -0300 -03 m=+0.004", "2026-03-01 09:01:20+01",
+	} {
+		var found [4]time.Time
+		must(db.Exec("DELETE FROM u; INSERT INTO u VALUES (?1, ?1, ?1, ?1)", value))
+		must(0, db.QueryRow("SELECT * FROM u").Scan(&found[0], &found[1], &found[2], &found[3]))
+		for _, at := range found {
+			equal(t, at.UTC(), expected)
+		}
+	}
+}
+
+func TestAPoolThatOnlyQueriesHasTransactions(t *testing.T) {
+	place := uri(t)
+	writer, reader := openAt(t, place), sql.OpenDB(must(dqlitepy.NewConnector(place, "PRAGMA query_only = ON")))
+	defer reader.Close()
+	holder := must(writer.Begin())
+	tx := must(reader.Begin())
+	equal(t, one(tx, "SELECT count(*) FROM t"), int64(0))
+	must(0, holder.Rollback())
+	is(t, errorOf(tx.Exec("INSERT INTO t VALUES (1)")), dqlitepy.ErrReadOnly)
+	must(0, tx.Commit())
 }
 
 func TestWrongValuesRunNothing(t *testing.T) {

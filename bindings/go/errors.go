@@ -1,5 +1,7 @@
 package dqlitepy
 
+import "encoding/json"
+
 // Error is the type of all errors from the library. errors.Is matches it with its Code, with its primary and its
 // extended SQLiteCode, and with the error of a context that has ended the call.
 type Error struct {
@@ -29,6 +31,15 @@ func (e *Error) Is(target error) bool {
 		return code != 0 && (code == e.SQLiteCode || code == e.SQLiteCode&0xff)
 	}
 	return false
+}
+
+// MarshalJSON adds the member ExtendedCode of go-sqlite3's errors, by which GORM's TranslateError recognizes an error.
+func (e *Error) MarshalJSON() ([]byte, error) {
+	type fields Error
+	return json.Marshal(struct {
+		*fields
+		ExtendedCode SQLiteCode
+	}{(*fields)(e), e.SQLiteCode})
 }
 
 // Code is a return code of the library.

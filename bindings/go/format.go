@@ -96,7 +96,7 @@ func (a *answer) head() head {
 }
 
 // value returns a blob without copying it, because each answer has its own memory.
-func (a *answer) value() any {
+func (a *answer) value(declaredType []byte) any {
 	kind := a.rest[0]
 	a.rest = a.rest[1:]
 	switch kind {
@@ -105,11 +105,14 @@ func (a *answer) value() any {
 	case typeFloat:
 		return math.Float64frombits(a.word())
 	case typeText:
+		if isLongTimeType(declaredType) {
+			return timeOfText(string(a.bytes()))
+		}
 		return string(a.bytes())
 	case typeBlob:
 		return a.bytes()
 	case typeBoolean:
-		return int64(a.word()) > 0
+		return a.word() != 0
 	case typeUnixTime:
 		return timeOfNumber(int64(a.word()))
 	case typeTimeText:

@@ -1,9 +1,9 @@
-// This file has all calls of the C library.
+// This file has the calls of the C library that run SQL.
 
 package dqlitepy
 
 /*
-#cgo pkg-config: dqlitepy
+#cgo pkg-config: --static dqlitepy
 #include <stdlib.h>
 #include <string.h>
 #include <dqlitepy.h>
@@ -30,6 +30,7 @@ static dqlitepy_completion open_session(const char *uri) {
 	dqlitepy_print_warnings(0);
 	int code = dqlitepy_open(uri, &session);
 	if (code == DQLITEPY_OK) code = dqlitepy_session_set_column_info(session, 1);
+	if (code == DQLITEPY_OK) code = dqlitepy_session_own_test_node(session);
 	dqlitepy_completion done = ended(code, session);
 	if (code != DQLITEPY_OK && session != 0) dqlitepy_session_close(session);
 	return done;
@@ -61,24 +62,28 @@ static int in_transaction(dqlitepy_handle session) {
 	return inside;
 }
 
-static int has_temporary_state(dqlitepy_handle session) {
+static int state_flags(dqlitepy_handle session) {
 	int flags = 0;
 	char *saved = NULL;
 	dqlitepy_session_state(session, &flags, &saved);
 	dqlitepy_free(saved);
-	return flags & DQLITEPY_STATE_TEMPORARY;
+	return flags;
 }
 
 static dqlitepy_completion set_used_cluster(dqlitepy_handle session, const char *id) {
 	return ended(dqlitepy_session_set_used_cluster(session, id), 0);
 }
 
-static int is_read(_GoString_ sql) {
+enum { KIND_OTHER, KIND_SELECT, KIND_PRAGMA, KIND_DROP };
+
+static int kind_of(_GoString_ sql) {
 	char *keyword = NULL;
-	if (dqlitepy_sql_classify(_GoStringPtr(sql), _GoStringLen(sql), &keyword, NULL) != DQLITEPY_OK) return 0;
-	int reads = !strcmp(keyword, "SELECT") || !strcmp(keyword, "VALUES") || !strcmp(keyword, "PRAGMA");
+	if (dqlitepy_sql_classify(_GoStringPtr(sql), _GoStringLen(sql), &keyword, NULL) != DQLITEPY_OK) return KIND_OTHER;
+	int kind = !strcmp(keyword, "SELECT") || !strcmp(keyword, "VALUES") ? KIND_SELECT
+		: !strcmp(keyword, "PRAGMA") ? KIND_PRAGMA
+		: !strcmp(keyword, "DROP") ? KIND_DROP : KIND_OTHER;
 	dqlitepy_free(keyword);
-	return reads;
+	return kind;
 }
 
 static int may_repeat(dqlitepy_handle session, unsigned attempts, uint64_t elapsed_ms) {
@@ -121,6 +126,15 @@ const (
 	typeBoolean  = C.DQLITEPY_BOOLEAN
 )
 
+// A kind classifies the first statement of a text.
+type kind C.int
+
+const (
+	kindSelect kind = C.KIND_SELECT
+	kindPragma kind = C.KIND_PRAGMA
+	kindDrop   kind = C.KIND_DROP
+)
+
 // The library's codes. docs/reference/errors.md says what to do after each.
 const (
 	ErrNoMemory        Code = C.DQLITEPY_NOMEM
@@ -159,6 +173,15 @@ type session struct {
 	hasTemporarySetup bool
 	// The pool's cluster. It is nil once the session stays with that cluster by itself.
 	cluster *usedCluster
+	// The read that still runs although its context has ended, or nil.
+	left *leftRead
+}
+
+// A leftRead has lost its caller. It runs to its end, because an interruption would end its transaction too.
+type leftRead struct {
+	ended chan C.dqlitepy_completion
+	// The rows that it continues, or 0.
+	rows rowsHandle
 }
 
 // absolute returns a URI that keeps its meaning after os.Chdir.
@@ -196,6 +219,14 @@ func stopNodes() error {
 
 // send returns the answer, and a handle if more rows follow.
 func (s *session) send(ctx context.Context, how action, request []byte) ([]byte, rowsHandle, error) {
+	return s.sendOrLeave(ctx, how, request, false)
+}
+
+// sendOrLeave is send. With mayLeave, the end of the context makes the request a leftRead, which keeps its buffer.
+func (s *session) sendOrLeave(ctx context.Context, how action, request []byte, mayLeave bool) ([]byte, rowsHandle, error) {
+	if err := s.awaitLeft(ctx); err != nil {
+		return nil, 0, err
+	}
 	var start *C.char
 	if len(request) > 0 {
 		start = (*C.char)(unsafe.Pointer(&request[0]))
@@ -203,7 +234,7 @@ func (s *session) send(ctx context.Context, how action, request []byte) ([]byte,
 	if err := s.takeCluster(); err != nil {
 		return nil, 0, err
 	}
-	return s.call(ctx, func(number C.uint64_t) C.dqlitepy_completion {
+	return s.call(ctx, mayLeave, 0, func(number C.uint64_t) C.dqlitepy_completion {
 		reply := C.send_request(s.handle, number, C.int(how), start, C.uint64_t(len(request)), s.cluster != nil)
 		if reply.cluster != nil {
 			s.cluster.id.Store(C.GoString(reply.cluster))
@@ -229,42 +260,96 @@ func (s *session) takeCluster() error {
 }
 
 // nextRows returns the next answer, and whether more rows follow.
-func (s *session) nextRows(ctx context.Context, rows rowsHandle) ([]byte, bool, error) {
-	answer, rest, err := s.call(ctx, func(number C.uint64_t) C.dqlitepy_completion {
+func (s *session) nextRows(ctx context.Context, rows rowsHandle, mayLeave bool) ([]byte, bool, error) {
+	if err := s.awaitLeft(ctx); err != nil {
+		return nil, false, err
+	}
+	answer, rest, err := s.call(ctx, mayLeave, rows, func(number C.uint64_t) C.dqlitepy_completion {
 		return C.next_rows(C.dqlitepy_handle(rows), number)
 	})
 	return answer, rest != 0, err
 }
 
 func (s *session) closeRows(rows rowsHandle) error {
+	if s.left != nil && s.left.rows == rows {
+		return nil // awaitLeft closes them
+	}
 	if done := C.close_rows(C.dqlitepy_handle(rows)); done.code != C.DQLITEPY_OK {
 		return s.failure(context.Background(), done)
 	}
 	return nil
 }
 
-func (s *session) call(ctx context.Context, run func(C.uint64_t) C.dqlitepy_completion) ([]byte, rowsHandle, error) {
-	number := C.uint64_t(0)
-	if ctx.Done() != nil {
-		if err := ctx.Err(); err != nil {
-			return nil, 0, err
-		}
+// A step is a call of the library that gets its number.
+type step func(C.uint64_t) C.dqlitepy_completion
+
+func (s *session) call(ctx context.Context, mayLeave bool, rows rowsHandle, run step) ([]byte, rowsHandle, error) {
+	var done C.dqlitepy_completion
+	switch {
+	case ctx.Done() == nil:
+		done = run(0)
+	case ctx.Err() != nil:
+		return nil, 0, ctx.Err()
+	case mayLeave:
 		s.number++
-		number = s.number
+		ended := make(chan C.dqlitepy_completion, 1)
+		go func(number C.uint64_t) { ended <- run(number) }(s.number)
+		select {
+		case done = <-ended:
+		case <-ctx.Done():
+			s.left = &leftRead{ended, rows}
+			return nil, 0, ctx.Err()
+		}
+	default:
+		s.number++
 		returned := make(chan struct{})
 		defer close(returned)
-		go cancelWith(ctx, returned, s.handle, number)
+		go cancelWith(ctx, returned, s.handle, s.number)
+		done = run(s.number)
 	}
-	done := run(number)
 	if done.code != C.DQLITEPY_OK {
 		return nil, 0, s.failure(ctx, done)
 	}
 	if done.message == nil {
 		return nil, 0, nil
 	}
-	answer := append([]byte(nil), unsafe.Slice((*byte)(unsafe.Pointer(done.message)), done.tail)...)
-	C.dqlitepy_free(unsafe.Pointer(done.message))
-	return answer, rowsHandle(done.handle), nil
+	return takeAnswer(done), rowsHandle(done.handle), nil
+}
+
+func takeAnswer(done C.dqlitepy_completion) []byte {
+	defer C.dqlitepy_free(unsafe.Pointer(done.message))
+	return append([]byte(nil), unsafe.Slice((*byte)(unsafe.Pointer(done.message)), done.tail)...)
+}
+
+// awaitLeft waits for the leftRead, and discards its result. If it has lost the transaction, the next call says so.
+func (s *session) awaitLeft(ctx context.Context) error {
+	if s.left == nil {
+		return nil
+	}
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+	case done := <-s.left.ended:
+		rows := s.left.rows
+		s.left = nil
+		C.dqlitepy_free(unsafe.Pointer(done.message))
+		if done.handle != 0 {
+			rows = rowsHandle(done.handle)
+		}
+		if rows != 0 {
+			_ = s.closeRows(rows)
+		}
+		return nil
+	}
+}
+
+// stopLeft interrupts the leftRead, which may end the transaction and the connection.
+func (s *session) stopLeft() {
+	if s.left != nil {
+		C.dqlitepy_session_cancel(s.handle, s.number)
+		s.hasLostSettings = s.hasLostSettings || s.hasTemporarySetup
+		_ = s.awaitLeft(context.Background())
+	}
 }
 
 // Nobody waits for this goroutine, because a cancellation affects only its own call, however early or late it comes.
@@ -302,18 +387,34 @@ func failure(done C.dqlitepy_completion) *Error {
 	}
 }
 
-// isRead judges by the first statement, which suffices to choose a queue.
-func isRead(query string) bool { return C.is_read(query) != 0 }
+func kindOf(query string) kind { return kind(C.kind_of(query)) }
 
 func (s *session) inTransaction() bool { return C.in_transaction(s.handle) != 0 }
 
-func (s *session) hasTemporaryState() bool { return C.has_temporary_state(s.handle) != 0 }
+func (s *session) hasTemporaryState() bool {
+	return C.state_flags(s.handle)&C.DQLITEPY_STATE_TEMPORARY != 0
+}
+
+func (s *session) hasForeignKeysOff() bool {
+	return C.state_flags(s.handle)&C.DQLITEPY_STATE_FOREIGN_KEYS_OFF != 0
+}
+
+func (s *session) usePooledForeignKeys() {
+	C.dqlitepy_session_set_foreign_keys(s.handle, C.DQLITEPY_FOREIGN_KEYS_POOLED)
+}
+
+func (s *session) useNoForeignKeys() {
+	C.dqlitepy_session_set_foreign_keys(s.handle, C.DQLITEPY_FOREIGN_KEYS_OFF)
+}
 
 func (s *session) mayRepeat(attempts int, elapsed time.Duration) bool {
 	return C.may_repeat(s.handle, C.uint(attempts), C.uint64_t(elapsed.Milliseconds())) != 0
 }
 
-func (s *session) close() { C.dqlitepy_session_close(s.handle) }
+func (s *session) close() {
+	s.stopLeft()
+	C.dqlitepy_session_close(s.handle)
+}
 
 func codeName(code Code) string { return C.GoString(C.dqlitepy_code_name(C.int(code))) }
 

@@ -7,6 +7,7 @@ import (
 	"io"
 	"reflect"
 	"strings"
+	"time"
 )
 
 // rows holds one answer at a time, so a long result needs little memory.
@@ -16,7 +17,9 @@ type rows struct {
 	// 0 if the first answer had all rows.
 	handle  rowsHandle
 	hasMore bool
-	answer  answer
+	// Whether the statement is a SELECT that outlasts its context, or a write that commits by itself.
+	mayLeave, commits bool
+	answer            answer
 	// head.rows counts the unread rows of the answer.
 	head head
 }
@@ -38,7 +41,10 @@ func (r *rows) Next(values []driver.Value) error {
 		if !r.hasMore {
 			return io.EOF
 		}
-		bytes, hasMore, err := r.session.nextRows(r.ctx, r.handle)
+		bytes, hasMore, err := r.session.nextRows(r.ctx, r.handle, r.mayLeave)
+		if r.commits && err != nil && err == r.ctx.Err() {
+			return unreadWrite(err)
+		}
 		if err != nil {
 			return err
 		}
@@ -47,9 +53,31 @@ func (r *rows) Next(values []driver.Value) error {
 	}
 	r.head.rows--
 	for i := range values {
-		values[i] = r.answer.value()
+		values[i] = r.answer.value(r.head.types[i])
 	}
 	return nil
+}
+
+// marginOf returns the time that a caller is given to scan a write's rows: a tenth of the context's rest, and at most 10 ms.
+func marginOf(ctx context.Context) time.Duration {
+	const longest = 10 * time.Millisecond
+	if deadline, hasDeadline := ctx.Deadline(); hasDeadline && time.Until(deadline) < 10*longest {
+		return time.Until(deadline) / 10
+	}
+	return longest
+}
+
+// endWithin returns the error of a context that has ended, or whose deadline is at most margin away.
+func endWithin(ctx context.Context, margin time.Duration) error {
+	if deadline, hasDeadline := ctx.Deadline(); hasDeadline && ctx.Err() == nil && time.Until(deadline) <= margin {
+		return context.DeadlineExceeded
+	}
+	return ctx.Err()
+}
+
+func unreadWrite(cause error) error {
+	const text = "the context has ended before the statement's rows were read, and the statement may be committed"
+	return &Error{Code: ErrUnknown, Message: text, cause: cause}
 }
 
 // Close lets a write run to its end, and returns its error.
@@ -79,7 +107,7 @@ func (r *rows) ColumnTypeScanType(column int) reflect.Type {
 		return false
 	}
 	switch {
-	case declared == "DATETIME" || declared == "DATE" || declared == "TIMESTAMP":
+	case declared == "DATETIME" || declared == "DATE" || declared == "TIMESTAMP" || isLongTimeType(r.head.types[column]):
 		return reflect.TypeOf(sql.NullTime{})
 	case declared == "BOOLEAN":
 		return reflect.TypeOf(sql.NullBool{})

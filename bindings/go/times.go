@@ -3,6 +3,7 @@
 package dqlitepy
 
 import (
+	"bytes"
 	"strings"
 	"time"
 )
@@ -18,6 +19,7 @@ var layouts = [...]string{
 	"2006-01-02 15:04",
 	"2006-01-02T15:04",
 	"2006-01-02",
+	"2006-01-02 15:04:05-07",
 }
 
 // timeOfText returns a text that is no time unchanged. go-sqlite3 returns the zero time, which a program would store again.
@@ -30,7 +32,21 @@ func timeOfText(text string) any {
 			return parsed
 		}
 	}
+	// modernc.org/sqlite stores the result of Time.String, in which the zone's name and a monotonic time follow the offset.
+	if parts := strings.SplitN(text, " ", 4); len(parts) == 4 {
+		if parsed, err := time.ParseInLocation("2006-01-02 15:04:05 -0700", strings.Join(parts[:3], " "), time.UTC); err == nil {
+			return parsed
+		}
+	}
 	return text
+}
+
+// isLongTimeType matches types such as TIMESTAMP WITH TIME ZONE and DATETIME(3), whose values the node does not mark as times.
+func isLongTimeType(declared []byte) bool {
+	begins := func(start string) bool {
+		return len(declared) > len(start) && bytes.EqualFold(declared[:len(start)], []byte(start))
+	}
+	return begins("TIMESTAMP") || begins("DATETIME")
 }
 
 // timeOfNumber takes numbers beyond 10^12 for milliseconds since 1970, and others for seconds.

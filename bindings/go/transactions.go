@@ -88,7 +88,7 @@ func RunWhole(ctx context.Context, db *sql.DB, statements ...Statement) ([]Resul
 			return err
 		}
 		defer own.connector.writes.leave()
-		all.rest, _, err = own.send(ctx, actionWhole, request)
+		all.rest, err = own.sendPatiently(ctx, actionWhole, request)
 		return err
 	})
 	if err != nil {
@@ -120,7 +120,7 @@ func readResult(all *answer) Result {
 	for i := range result.Rows {
 		result.Rows[i] = make([]any, len(found.names))
 		for column := range found.names {
-			result.Rows[i][column] = all.value()
+			result.Rows[i][column] = all.value(found.types[column])
 		}
 	}
 	return result

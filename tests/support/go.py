@@ -17,7 +17,9 @@ def install(folder: Path, library: Path = LIBRARY) -> dict[str, str]:
     shutil.copytree(PACKAGE, folder / "src/dqlitepy", ignore=shutil.ignore_patterns("tests"))
     for name in ("libdqlitepy.so", "libdqlitepy.so.0"):
         (folder / name).symlink_to(library)
-    (folder / "dqlitepy.pc").write_text("Name: dqlitepy\nDescription: under test\nVersion: 0\nLibs: -ldqlitepy\n")
+    (folder / "dqlitepy.pc").write_text(
+        "Name: dqlitepy\nDescription: under test\nVersion: 0\nLibs: -ldqlitepy\nLibs.private: -lm\n"
+    )
     paths = dict.fromkeys(("PKG_CONFIG_PATH", "LIBRARY_PATH", "LD_LIBRARY_PATH"), str(folder)) | {"CPATH": str(ROOT / "include")}
     go = {"GOCACHE": str(RECIPES / "go"), "GOPATH": f"{folder}:{DEBIAN}", "GOPROXY": "off", "GOFLAGS": "", "CGO_ENABLED": "1"}
     return os.environ | paths | go | {"GO111MODULE": "off"}

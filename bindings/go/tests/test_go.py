@@ -5,20 +5,45 @@ DQLITEPY_TEST_SEED changes the seeds of the comparison with go-sqlite3 and of th
 
 import functools
 import re
+import signal
 import subprocess
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 
 import libdqlitepy
 import pytest
 from support import ROOT, free_address, go, wait_until
 from support.ancestors import cluster_id, record_ancestor
-from support.banks import Host, run_bank
+from support.banks import FAULTS, Host, run_bank
+from support.godqlite import Demo
 from support.projects import project
 from support.seeds import chosen_seed
+from support.waiting import BUSY, NODE_TIMEOUT
 from support.worker_reads import READS, serving_reads
 
 # One worker compiles the package once.
 pytestmark = [pytest.mark.needs("go", "pkg-config"), pytest.mark.xdist_group("go")]
+PATIENCE = NODE_TIMEOUT * BUSY
+
+MIGRATING = """package main
+
+import ("context"; "database/sql"; "fmt"; "io"; "log"; "os"; "time"; "dqlitepy")
+
+func main() {
+    db, err := sql.Open("dqlitepy", os.Args[1])
+    if err == nil { err = migrate(context.Background(), db, os.Args[2:]...) }
+    if err != nil { log.Fatal(err) }
+    fmt.Println("migrated")
+    io.ReadAll(os.Stdin)
+}
+"""
+
+
+def samples(page):
+    return re.findall(r"```go\n(.*?)```", (ROOT / "docs/using" / page).read_text(), re.DOTALL)
+
+
+def host_uri(folder, address, addresses):
+    return f"file:app.db?dir={folder}/{address}&address={address}&cluster={','.join(addresses)}&timeout_ms={PATIENCE * 1000}"
 
 
 @pytest.fixture(scope="module")
@@ -41,7 +66,10 @@ def run(folder):
 @pytest.fixture(scope="module")
 def program(folder, run):
     @functools.cache
-    def build(name):
+    def build(name, source=None):
+        if source:
+            (folder / "src/dqlitepy/testdata" / name).mkdir()
+            (folder / "src/dqlitepy/testdata" / name / "main.go").write_text(source)
         run("go", "vet", f"./testdata/{name}")
         run("go", "build", "-o", folder / name, f"./testdata/{name}")
         return ["env", f"LD_LIBRARY_PATH={folder}", folder / name]
@@ -62,7 +90,7 @@ def test_the_tests_in_go(run, folder):
 
 def test_the_sample_of_the_guide(run, folder, address, tmp_path):
     guide = (ROOT / "docs/using/go.md").read_text()
-    (sample,), (command,) = re.findall(r"```go\n(.*?)```", guide, re.DOTALL), re.findall(r"^    (go mod .*)", guide, re.MULTILINE)
+    sample, (command,) = samples("go.md")[0], re.findall(r"^    (go mod .*)", guide, re.MULTILINE)
     (tmp_path / "main.go").write_text(sample.replace("127.0.0.1:9001", address))
     in_module = functools.partial(run, cwd=tmp_path, GO111MODULE="on")
     in_module("go", "mod", "init", "app")
@@ -71,6 +99,95 @@ def test_the_sample_of_the_guide(run, folder, address, tmp_path):
     assert in_module("gofmt", "-d", ".") == ""
     printed = re.findall(r"fmt.Println.* // (.*)", sample)
     assert [in_module("./app").split() for _ in range(2)] == [printed] * 2 and printed
+
+
+def test_a_build_names_what_it_lacks(run):
+    assert "CGO_ENABLED=1" in run("sh", "-c", "! go build 2>&1", CGO_ENABLED="0").splitlines()[1]
+    # A static link needs the library's own dependencies behind it.
+    assert run("sh", "-c", "go build -a -n 2>&1 | grep '^pkg-config --libs' | sh").split() == ["-ldqlitepy", "-lm"]
+
+
+@pytest.mark.long
+def test_hosts_that_start_together_migrate_once(program, tmp_path):
+    command, addresses = program("migrating", MIGRATING + samples("go.md")[1]), [free_address() for _ in range(3)]
+    steps = ["CREATE TABLE IF NOT EXISTS step (n)", *(f"INSERT INTO step VALUES ({n})" for n in range(100))]
+    with ExitStack() as stack:
+        hosts = []
+        for address in addresses:
+            host = subprocess.Popen(
+                [*command, host_uri(tmp_path, address, addresses), *steps], stdin=subprocess.PIPE, stdout=subprocess.PIPE
+            )
+            hosts.append(stack.enter_context(host))
+            stack.callback(host.kill)
+        assert [host.stdout.readline() for host in hosts] == [b"migrated\n"] * 3
+        with closing(libdqlitepy.open("app.db", cluster=addresses)) as db:
+            assert db.execute("SELECT n FROM step").fetchall() == [(n,) for n in range(100)]
+
+
+@pytest.mark.long
+def test_a_program_of_go_dqlite_moves(run, program, tmp_path, request):
+    (sample,), addresses = samples("go-dqlite.md"), [free_address() for _ in range(3)]
+    command, programs = program("moved", sample), request.getfixturevalue("go")
+    with ExitStack() as stack, libdqlitepy.Client(addresses) as client:
+        demos = []
+        for address in addresses:
+            demos.append(Demo(programs, tmp_path, address, join=addresses[0] if demos else None))
+            stack.callback(demos[-1].end, signal.SIGKILL)
+        wait_until(lambda: [member.role for member in client.cluster()] == [libdqlitepy.VOTER] * 3, NODE_TIMEOUT)
+        assert demos[0].put("greeting", "hello")
+        demos[2].end(signal.SIGKILL)
+        printed = run("sh", "-c", 'exec "$@" 2>&1', "sh", *command, tmp_path / addresses[2], addresses[2], ",".join(addresses))
+        assert "3 hello" in printed.splitlines() and re.search(r"^\d{4}/\d\d/\d\d ", printed, re.MULTILINE)
+
+
+@pytest.mark.long
+def test_a_service_outlives_its_leaders(program, tmp_path):
+    """The job reads and writes in separate transactions, so a second holder would store a number twice."""
+    addresses, hosts = [free_address() for _ in range(3)], {}
+
+    def events(kind, among=addresses):
+        lines = [line.split() for address in among for line in (tmp_path / f"{address}.log").read_text().split("\n")[:-1]]
+        return [words[1:] for words in lines if words[0] == kind]
+
+    def start(address):
+        with (tmp_path / f"{address}.log").open("a") as log:
+            hosts[address] = subprocess.Popen([*program("service"), host_uri(tmp_path, address, addresses)], stdout=log)
+        stack.enter_context(hosts[address])
+        stack.callback(hosts[address].kill)
+
+    def wait_for_ticks(among):
+        goal = len(events("tick", among)) + 3
+        wait_until(lambda: len(events("tick", among)) >= goal, PATIENCE)
+
+    with ExitStack() as stack, libdqlitepy.Client(addresses, timeout_ms=PATIENCE * 1000) as client:
+        for address in addresses:
+            start(address)
+        starts = len(addresses)
+        for number in range(16):
+            wait_until(lambda: len(events("ready")) == starts, PATIENCE)  # noqa: B023
+            wait_until(lambda: [member.role for member in client.cluster()] == [libdqlitepy.VOTER] * 3, PATIENCE)
+            wait_for_ticks(addresses)
+            # Each fault hits the leader. In every other round the holder's host is made the leader first.
+            if number % 2:
+                holder = max(addresses, key=lambda it: max((int(n) for n, _ in events("tick", [it])), default=0))
+                if client.leader() != holder:
+                    client.transfer(next(member.id for member in client.cluster() if member.address == holder))
+            leader, fault = client.leader(), FAULTS[number % len(FAULTS)]
+            hosts[leader].send_signal(fault)
+            wait_for_ticks([it for it in addresses if it != leader])
+            if fault == signal.SIGSTOP:
+                hosts[leader].send_signal(signal.SIGCONT)
+                continue
+            assert hosts[leader].wait(PATIENCE) == (-fault if fault == signal.SIGKILL else 0)
+            start(leader)
+            starts += 1
+        wait_for_ticks(addresses)
+        acknowledged = {(int(n), int(lease)) for n, lease in events("tick")}
+        with closing(libdqlitepy.open("app.db", cluster=addresses)) as db:
+            stored = db.execute("SELECT n, lease FROM tick ORDER BY rowid").fetchall()
+        assert events("failed") == [] and events("fenced")
+    numbers, leases = zip(*stored, strict=True)
+    assert numbers == tuple(range(1, len(stored) + 1)) and list(leases) == sorted(leases) and acknowledged <= set(stored)
 
 
 @pytest.mark.long

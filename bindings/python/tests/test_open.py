@@ -58,9 +58,9 @@ def test_a_star_import_keeps_the_builtin(module):
         ({"clustr": "127.0.0.1:1"}, "clustr"),
         ({"clustr": []}, "no key clustr .* cluster"),
         ({"timeot": 1}, "timeot(?!.*fence).*shared.*busy_timeout"),
-        ({"mode": "ro"}, '"mode".*restrict."read_only"'),
+        ({"mode": "ro"}, '"mode".*query_only.*restrict'),
         ({"mode": "rw"}, '"mode", so leave it out'),
-        ({"address": None}, "dir .* needs both address and dir"),
+        ({"address": None, "voters": 5}, "voters .* needs both address and dir"),
         ({"cluster": []}, "cluster"),
         ({"cluster": "127.0.0.1:99999"}, "cluster"),
         ({"cluster": {"127.0.0.1:1"}}, "cluster"),
@@ -365,3 +365,11 @@ def test_missing_parts_of_sqlite3_point_to_our_module(connection, name):
         db.NotSupportedError, match=r"libdqlitepy\.sqlite3 .*\n.*import sqlite3\n.*sqlite3.connect\(.*dir=.*address="
     ):
         getattr(connection, name)
+
+
+def test_a_connection_that_only_queries_has_transactions(process):
+    run = process()
+    run("c.execute('PRAGMA query_only = ON')")
+    run("with c.transaction() as tx: assert tx.execute('SELECT count(*) FROM sqlite_master').fetchall() == [(0,)]")
+    with pytest.raises(Raised, match="readonly"):
+        run("with c.transaction() as tx: tx.execute('CREATE TABLE t (a)')")

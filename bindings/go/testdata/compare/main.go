@@ -51,6 +51,10 @@ func valueFor(column string) any {
 	if timeColumns[column] {
 		return timeValue()
 	}
+	if column == "flag" {
+		// go-sqlite3 takes a negative number for false.
+		return pick[any](nil, true, false, 2, int64(math.MaxInt64), 1.5, "", "yes", []byte{1})
+	}
 	if column == "id" {
 		return pick[any](nil, dice.Intn(60), "text")
 	}

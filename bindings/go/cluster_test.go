@@ -1,0 +1,103 @@
+package dqlitepy_test
+
+import (
+	"context"
+	"database/sql"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"dqlitepy"
+)
+
+func TestTheClustersCallsNeedNoConnectionOfThePool(t *testing.T) {
+	db := open(t)
+	db.SetMaxOpenConns(1)
+	defer must(db.Begin()).Rollback()
+	must(0, dqlitepy.Ready(background, db))
+	leader, members := must(dqlitepy.Leader(background, db)), must(dqlitepy.Members(background, db))
+	equal(t, members, []dqlitepy.Member{{ID: members[0].ID, Address: leader, Role: dqlitepy.Voter}})
+	equal(t, members[0].ID != 0 && strings.HasPrefix(leader, "127.0.0.1:"), true)
+	equal(t, strings.Contains(must(dqlitepy.Metrics(background, db)), "# TYPE dqlitepy_"), true)
+	path := t.TempDir() + "/copy.db"
+	must(0, dqlitepy.Dump(background, db, path))
+	equal(t, strings.Contains(string(must(os.ReadFile(path))), "CREATE TABLE t"), true)
+	is(t, dqlitepy.Dump(background, db, path+"\x00"), dqlitepy.ErrInvalid)
+
+	client := must(sql.Open("dqlitepy", "file:app.db?cluster="+leader))
+	defer client.Close()
+	must(0, dqlitepy.Ready(background, client))
+	equal(t, must(dqlitepy.Members(background, client)), members)
+	is(t, errorOf(dqlitepy.Metrics(background, client)), dqlitepy.ErrInvalid)
+}
+
+func TestErrorsRecommendWhatThePackageHas(t *testing.T) {
+	says(t, errorOf(open(t).Exec("VACUUM INTO ?", t.TempDir()+"/copy.db")), "the driver's dump")
+	says(t, errorOf(sql.Open("dqlitepy", uri(t)+"&mode=ro")), "PRAGMA query_only")
+}
+
+func TestALeaseHasOneHolderAndFencesItsPool(t *testing.T) {
+	db := open(t, "PRAGMA cache_size = 77")
+	first := must(dqlitepy.HoldLease(background, db, "job", time.Minute))
+	defer first.Release()
+	equal(t, first.Remaining() > 0 && first.Context().Err() == nil, true)
+	equal(t, one(first.DB, "PRAGMA cache_size"), int64(77))
+	used, unused := must(first.DB.Conn(background)), must(first.DB.Conn(background))
+	must(used.ExecContext(background, "INSERT INTO t VALUES (1)"))
+
+	short, cancel := context.WithTimeout(background, 50*time.Millisecond)
+	defer cancel()
+	is(t, errorOf(dqlitepy.HoldLease(short, db, "job", time.Minute)), context.DeadlineExceeded)
+	must(0, first.Release())
+	equal(t, first.Remaining() == 0 && first.Context().Err() != nil, true)
+	second := must(dqlitepy.HoldLease(background, db, "job", time.Minute))
+	defer second.Release()
+	equal(t, second.Number > first.Number, true)
+	for _, late := range []*sql.Conn{used, unused} {
+		is(t, errorOf(late.ExecContext(background, "INSERT INTO t VALUES (2)")), dqlitepy.ErrLeaseLost)
+		must(0, late.Close())
+	}
+	must(second.DB.Exec("INSERT INTO t VALUES (3)"))
+	equal(t, stored(db), "1,3")
+	for _, length := range []time.Duration{-time.Second, time.Millisecond, 1<<32*time.Millisecond + time.Minute} {
+		is(t, errorOf(dqlitepy.HoldLease(background, db, "other", length)), dqlitepy.ErrInvalid)
+	}
+}
+
+func TestALostLeaseEndsItsContext(t *testing.T) {
+	lease := must(dqlitepy.HoldLease(background, open(t), "job", 200*time.Millisecond))
+	defer lease.Release()
+	must(0, dqlitepy.Shutdown())
+	select {
+	case <-lease.Context().Done():
+	case <-time.After(time.Minute):
+		t.Fatal("the context has not ended")
+	}
+}
+
+// usesFolder tells whether the process has a file in folder open.
+func usesFolder(folder string) bool {
+	for _, entry := range must(os.ReadDir("/proc/self/fd")) {
+		if target, _ := os.Readlink("/proc/self/fd/" + entry.Name()); strings.HasPrefix(target, folder) {
+			return true
+		}
+	}
+	return false
+}
+
+func TestANodeOnPort0StopsWithItsLastClient(t *testing.T) {
+	folder := t.TempDir() + "/data"
+	place := "file:app.db?address=127.0.0.1:0&dir=" + folder
+	for round := 0; round < 2; round++ {
+		db, single := must(sql.Open("dqlitepy", place)), must(dqlitepy.Driver{}.Open(place))
+		db.SetMaxIdleConns(0)
+		must(db.Exec("CREATE TABLE t (a)"))
+		clients := []func() error{db.Close, single.Close}
+		must(0, clients[round]())
+		equal(t, usesFolder(folder), true)
+		must(0, clients[1-round]())
+		equal(t, usesFolder(folder), false)
+		must(0, os.RemoveAll(folder))
+	}
+}
