@@ -101,6 +101,7 @@ static void serve(int number, const char *directory)
 	prctl(PR_SET_PDEATHSIG, SIGKILL);
 	snprintf(path, sizeof path, "%s/%d", directory, number);
 	must("create", dqlitepy_node_create_with_cluster((uint64_t)number + 1, members[number].address, path, list, &node));
+	must("sticky leader", dqlitepy_node_set_sticky_leader(node, 1));
 	must("start", dqlitepy_node_start(node));
 	must("session", dqlitepy_session_open(node, "bench.db", &session));
 	puts("ready");

@@ -60,12 +60,13 @@ static void start_node(const char *mode, const char *address, const char *folder
 		if (strpbrk(folder, "%&?#") != NULL) {
 			fail("the folder's name has a character that is special in a URI");
 		}
-		snprintf(uri, sizeof uri, "file:app.db?dir=%s&address=%s&cluster=%s&require_tls=no", folder, address, members);
+		snprintf(uri, sizeof uri, "file:app.db?dir=%s&address=%s&cluster=%s&require_tls=no&sticky_leader=yes", folder, address, members);
 		must(dqlitepy_open(uri, &node));
 		return;
 	}
 	must(dqlitepy_node_create_with_cluster(dqlitepy_generate_node_id(address), address, folder, members, &node));
 	must(dqlitepy_node_set_storage(node, strcmp(mode, "memory") == 0 ? DQLITEPY_STORAGE_MEMORY : DQLITEPY_STORAGE_FILE));
+	must(dqlitepy_node_set_sticky_leader(node, 1));
 	/* An earlier build may lack the function for settings. */
 	setenv("DQLITEPY_PACKED_LOG", strcmp(mode, "packed") == 0 ? "yes" : "no", 1);
 	must(dqlitepy_node_start(node));

@@ -288,7 +288,7 @@ int main(int argc, char **argv)
 		sprintf(address, "127.0.0.1:%d", port + id);
 		sprintf(members, "127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d", port + 1, port + 2, port + 3);
 		CHECK(!strpbrk(argv[4], "%&?#"));
-		int length = snprintf(uri, sizeof uri, "file:bench.db?dir=%s&address=%s&cluster=%s", argv[4], address, members);
+		int length = snprintf(uri, sizeof uri, "file:bench.db?dir=%s&address=%s&cluster=%s&sticky_leader=yes", argv[4], address, members);
 		CHECK(length > 0 && (size_t)length < sizeof uri);
 		open_session(&session);
 	}

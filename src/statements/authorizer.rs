@@ -10,7 +10,7 @@
 //! only a temporary database, because any other name could give access to a file on the machine, or let a client change a node's
 //! database without going through the Raft log.
 
-use dqlitepy_common::sql::ANNOUNCED_WRITE;
+use dqlitepy_common::sql::{ANNOUNCED_WRITE, REPEATABLE_PRAGMAS, STATELESS_PRAGMAS};
 
 use super::text;
 
@@ -55,6 +55,8 @@ pub(crate) enum Verdict {
     SetsColumnInfo,
     /// `PRAGMA dqlitepy_foreign_keys = 0 or 1`, which unlike `PRAGMA foreign_keys` also works inside a transaction.
     SetsForeignKeys,
+    /// A PRAGMA whose setting a session cannot restore on another leader.
+    SetsUnrepeatable,
 }
 
 pub(crate) fn judge(action: Action<'_>) -> Verdict {
@@ -68,6 +70,7 @@ pub(crate) fn judge(action: Action<'_>) -> Verdict {
             _ if has_argument && is_in(name, &["dqlitepy_busy_timeout"]) => Verdict::SetsBusyLimit,
             _ if has_argument && is_in(name, &["dqlitepy_column_info"]) => Verdict::SetsColumnInfo,
             _ if has_argument && is_in(name, &["dqlitepy_foreign_keys"]) => Verdict::SetsForeignKeys,
+            _ if has_argument && is_unrepeatable(name) => Verdict::SetsUnrepeatable,
             _ => Verdict::Allowed,
         },
         Action::Function { name } if is_in(name, &["optimize"]) => Verdict::Refused,
@@ -81,6 +84,12 @@ pub(crate) fn judge(action: Action<'_>) -> Verdict {
         Action::Attach { is_temporary: false } => Verdict::Refused,
         _ => Verdict::Allowed,
     }
+}
+
+/// `defer_foreign_keys` ends with its transaction.
+fn is_unrepeatable(pragma: &[u8]) -> bool {
+    let mut harmless = (REPEATABLE_PRAGMAS.split(' ').chain(STATELESS_PRAGMAS)).chain(["defer_foreign_keys"]);
+    !harmless.any(|known| pragma.eq_ignore_ascii_case(known.as_bytes()))
 }
 
 /// Returns true if the statement may write even though SQLite reports it as read-only.

@@ -12,7 +12,8 @@ NOT_LEADER, LEADERSHIP_LOST = 10250, 10506
 
 @pytest.fixture
 def three(tmp_path, request):
-    with voters(tmp_path, 3, network_latency_ms=getattr(request, "param", 20)) as cluster:
+    # With these timers, the leadership would follow a writing follower after three seconds.
+    with voters(tmp_path, 3, network_latency_ms=getattr(request, "param", 20), sticky_leader=1) as cluster:
         for node in cluster.nodes:
             node.open_db()
         make_so(cluster[1], "CREATE TABLE IF NOT EXISTS t (a); DELETE FROM t; INSERT INTO t VALUES ('')")

@@ -82,7 +82,9 @@ OPTIONS = {
     "voters": declare("node_set_voters", HANDLE, c_uint),
     "standbys": declare("node_set_standbys", HANDLE, c_uint),
     "leader_priority": declare("node_set_leader_priority", HANDLE, c_int),
+    "sticky_leader": declare("node_set_sticky_leader", HANDLE, c_int),
     "storage": declare("node_set_storage", HANDLE, c_int),
+    "memory_limit": declare("node_set_memory_limit", HANDLE, c_ulonglong),
     "shared": declare("node_set_shared", HANDLE, c_int),
     "bootstrap": declare("node_set_bootstrap", HANDLE, c_int),
     "auto_recovery": declare("node_set_auto_recovery", HANDLE, c_int),
@@ -893,6 +895,7 @@ KINDS |= {"remote": Remote, "sqlite_nested": Nested, "sqlite_attached": Attached
 def keep_log(path):
     """What the library says goes into a file, for whoever looks into a failure."""
     file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+
     @LOG_CALLBACK
     def told(_, level, message):
         os.write(file, f"{time.monotonic():.3f} {'?DIWE'[level]} {message.decode()}\n".encode())

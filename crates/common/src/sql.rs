@@ -30,6 +30,12 @@ pub const STATELESS_PRAGMAS: [&str; 15] = [
     "wal_checkpoint",
 ];
 
+/// The space-separated names of the PRAGMAs that only change a setting, and so can be replayed after a reconnect.
+pub const REPEATABLE_PRAGMAS: &str = "analysis_limit automatic_index cache_size cache_spill case_sensitive_like cell_size_check \
+    checkpoint_fullfsync count_changes empty_result_callbacks foreign_keys full_column_names fullfsync \
+    ignore_check_constraints journal_size_limit legacy_alter_table max_page_count mmap_size query_only recursive_triggers \
+    reverse_unordered_selects secure_delete short_column_names temp_store threads trusted_schema writable_schema";
+
 /// The leader's message for a SELECT that lacks `ANNOUNCED_WRITE`, and was stopped before its first write.
 pub const UNANNOUNCED_WRITE: &std::ffi::CStr =
     c"a function of this SELECT writes; nothing was changed. Run it between BEGIN IMMEDIATE and COMMIT";

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dqlitepy_common::sql::{Class, STATELESS_PRAGMAS, Token};
+use dqlitepy_common::sql::{Class, REPEATABLE_PRAGMAS, STATELESS_PRAGMAS, Token};
 
 use crate::db::sql::Name;
 
@@ -34,12 +34,6 @@ pub(super) fn only_reports<'a>(mut rest: impl Iterator<Item = Token<&'a str>>) -
     is_in(WITH_ARGUMENT) || (rest.next().is_none() && is_in(WITHOUT_ARGUMENT))
 }
 
-/// The space-separated names of the PRAGMAs that only change a setting, and so can be replayed after a reconnect.
-const REPEATABLE: &str = "analysis_limit automatic_index cache_size cache_spill case_sensitive_like cell_size_check \
-    checkpoint_fullfsync count_changes empty_result_callbacks foreign_keys full_column_names fullfsync \
-    ignore_check_constraints journal_size_limit legacy_alter_table max_page_count mmap_size query_only recursive_triggers \
-    reverse_unordered_selects secure_delete short_column_names temp_store threads trusted_schema writable_schema";
-
 /// How long a statement affects its connection.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::db) enum Lifetime {
@@ -59,7 +53,7 @@ pub(super) fn lifetime<'a>(rest: impl Iterator<Item = Token<&'a str>>, in_transa
     match words.last().map_or("", String::as_str) {
         // SQLite ignores the first inside a transaction, and resets the second at its end.
         "foreign_keys" | "defer_foreign_keys" if in_transaction => Lifetime::Transaction,
-        name if REPEATABLE.split(' ').any(|known| known == name) => Lifetime::Session(words.concat()),
+        name if REPEATABLE_PRAGMAS.split(' ').any(|known| known == name) => Lifetime::Session(words.concat()),
         _ => Lifetime::Connection,
     }
 }
