@@ -131,6 +131,18 @@ extern "C" fn glue_store_is_in_files(storage: &Storage) -> bool {
     or_default(|| storage.store.is_in_files())
 }
 
+/// The bytes of the pages that the next checkpoint has to write.
+#[unsafe(no_mangle)]
+extern "C" fn glue_store_unsaved(storage: &Storage) -> u64 {
+    or_default(|| storage.store.unsaved().saturating_mul(crate::pages::PAGE_SIZE) as u64)
+}
+
+/// The bytes by which the databases could grow when the disk was last measured.
+#[unsafe(no_mangle)]
+extern "C" fn glue_store_spare_disk(storage: &Storage) -> u64 {
+    or_default(|| storage.store.spare_blocks().saturating_mul(crate::pages::PAGE_SIZE) as u64)
+}
+
 /// The bytes of changed pages at which the store wants a checkpoint.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_unsaved_limit(storage: &Storage) -> u64 {

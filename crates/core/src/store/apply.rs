@@ -203,6 +203,12 @@ impl Store {
             step.before = Tree::default();
         }
         let before = inner.state.share();
+        let is_unsaved =
+            |(number, _): &&(u32, Entry)| inner.state.tree.holds_in_memory(u64::from(*number).wrapping_sub(1));
+        let rewritten = match command.part.is_none() && self.counts_pages_once() {
+            true => change.pages.iter().filter(is_unsaved).count(),
+            false => 0,
+        };
         match command.part {
             Some(part) => {
                 let staged = self.stage(inner, part, change, entry)?;
@@ -230,7 +236,7 @@ impl Store {
         self.finish(inner, if is_own { entry.own } else { 0 }, applied.has_deleted);
         debug_assert!(inner.is_chain());
         debug_assert_eq!(inner.state.tree.size, size);
-        catalog.unsaved += applied.pages;
+        catalog.unsaved += applied.pages - rewritten;
         catalog.account(&database.name, entry.index, before, inner.state.share());
         if applied.has_deleted {
             catalog.deletions.note(&database.name, entry.index);

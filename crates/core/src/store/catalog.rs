@@ -36,7 +36,7 @@ pub(super) struct Catalog {
     pub(super) folder_reads: FolderReads,
     /// The total page count of all existing databases.
     pub(super) pages: u64,
-    /// The number of pages written since the last snapshot began.
+    /// The number of pages written since the last snapshot began. See `Store::counts_pages_once` for repeated writes.
     pub(super) unsaved: usize,
     checksum: u64,
     /// The log index of each recent change, and the checksum after it.

@@ -80,6 +80,17 @@ impl Store {
         self.is_in_files() && unsaved >= self.most_unsaved && self.snapshots.is_behind.load(Relaxed)
     }
 
+    /// Returns true if a page counts as unsaved only once, however often it is written. While a checkpoint is pending or the disk
+    /// is nearly full, each write counts, so that the limits for unsaved pages also bound the log.
+    pub(super) fn counts_pages_once(&self) -> bool {
+        self.is_in_files() && !self.snapshots.is_behind.load(Relaxed) && !self.is_tight()
+    }
+
+    /// Returns the number of pages that the next checkpoint has to write, or more.
+    pub fn unsaved(&self) -> usize {
+        self.catalog.lock().unsaved
+    }
+
     /// Returns true if a leader must hold back its large transaction, because the disk is nearly full and a checkpoint is about to
     /// shorten the log.
     pub(super) fn is_making_room(&self) -> bool {

@@ -75,6 +75,7 @@ pub(super) fn missing_file() -> Fault {
 #[derive(Default)]
 pub(super) struct Watch {
     plenty_until: Mutex<Option<Instant>>,
+    spare: AtomicUsize,
     is_tight: AtomicBool,
     is_full: AtomicBool,
     is_missing: AtomicBool,
@@ -112,6 +113,7 @@ impl Store {
         set(&watch.is_missing, disk.is_missing());
         let (space, unsaved) = (disk.space()?, self.all_unsaved());
         let spare = space.available(Demand::Grows, unsaved);
+        watch.spare.store(spare, Relaxed);
         *watch.plenty_until.lock() = (spare >= PLENTY).then(|| Instant::now() + PLENTY_LASTS);
         set(&watch.is_full, spare < segment() / 2);
         if !self.is_full() {
@@ -205,6 +207,11 @@ impl Store {
             _ if self.is_full() || self.watch.is_log_full.load(Relaxed) => DiskState::Full,
             _ => DiskState::Ok,
         }
+    }
+
+    /// Returns the blocks by which the databases could grow when the disk was last measured, or 0 if it never was.
+    pub fn spare_blocks(&self) -> usize {
+        self.watch.spare.load(Relaxed)
     }
 
     /// Returns true if the disk was nearly full when it was last measured. The node then gives space back as early as it can.

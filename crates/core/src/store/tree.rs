@@ -186,6 +186,17 @@ impl Tree {
         halves(&self.root, since).div_ceil(2)
     }
 
+    /// Returns true if the page at `position` is in memory. In file mode, it then waits for a checkpoint.
+    pub(super) fn holds_in_memory(&self, position: u64) -> bool {
+        let leaf = (1..=self.height())
+            .rev()
+            .try_fold(&self.root, |entry, level| match &entry.place {
+                Place::Node(node) => node.get(child_at(position, level)),
+                _ => None,
+            });
+        position < self.size.into() && leaf.is_some_and(|leaf| matches!(leaf.place, Place::Page(_)))
+    }
+
     /// Returns true if the page at `position` is in memory, and no other tree or transaction shares it.
     pub(super) fn owns(&self, position: u64) -> bool {
         let leaf = (1..=self.height())

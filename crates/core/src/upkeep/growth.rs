@@ -12,8 +12,11 @@ const ENTRY_IN_MEMORY: u64 = 256;
 const TRIM_STEP: u64 = MB / 2;
 /// Less memory or disk than this is not worth a timer.
 const MUCH: u64 = 8 * MB;
-/// In file mode a start replays at most so many bytes of log.
-const LOG_BETWEEN_CHECKPOINTS: u64 = 16 * MB;
+/// In file mode the log between two checkpoints is a share of the data, up to this size. A start loads and replays that log.
+const MOST_BETWEEN_CHECKPOINTS: u64 = 64 * MB;
+const DATA_SHARE: u64 = 4;
+/// The disk holds two such intervals, which must not take the room of a large transaction.
+const DISK_SHARE: u64 = 16;
 /// The log in memory is a share of the data, within these bounds.
 const TRAILING_SHARE: u64 = 16;
 const LEAST_TRAILING: u64 = 32 * MB;
@@ -43,8 +46,11 @@ pub struct Occasion {
     entries: u64,
     is_wanted_by_store: bool,
     is_in_files: bool,
-    /// In file mode, the bytes of changed pages at which the store wants a checkpoint.
+    /// In file mode, the bytes of the pages that the next checkpoint has to write, and those at which the store wants one.
+    unsaved: u64,
     unsaved_limit: u64,
+    /// In file mode, the bytes by which the databases may grow on the disk, or 0 if that is unknown.
+    spare_disk: u64,
     /// The timer asks, some seconds after a write.
     is_timed: bool,
 }
@@ -82,15 +88,32 @@ impl Growth {
     }
 
     pub fn is_snapshot_due(&self, occasion: &Occasion) -> bool {
-        if occasion.is_wanted_by_store {
+        if occasion.is_wanted_by_store
+            || (occasion.is_in_files && self.sizes.log >= self.log_between_checkpoints(occasion))
+        {
             true
         } else if occasion.threshold != 0 {
             occasion.entries >= occasion.threshold
-        } else if occasion.is_in_files {
-            self.sizes.log >= log_between_checkpoints(occasion.unsaved_limit)
         } else {
-            self.sizes.is_due() || (occasion.is_timed && self.sizes.frees_disk())
+            !occasion.is_in_files && (self.sizes.is_due() || (occasion.is_timed && self.sizes.frees_disk()))
         }
+    }
+
+    /// A longer log lets a checkpoint write each index page once for many changes.
+    ///
+    /// A checkpoint closes the open segment, and wastes the zeros in the rest of it. So it is due just before a segment is full,
+    /// and before the store would ask for it in the middle of the next one.
+    fn log_between_checkpoints(&self, occasion: &Occasion) -> u64 {
+        let Sizes {
+            data, log, allowance, ..
+        } = self.sizes;
+        if occasion.unsaved_limit < SEGMENT {
+            return occasion.unsaved_limit;
+        }
+        let until_store_asks = log.saturating_mul(occasion.unsaved_limit) / occasion.unsaved.max(1);
+        let affordable = (data / DATA_SHARE).min(occasion.spare_disk / DISK_SHARE).min(allowance);
+        let longest = affordable.min(until_store_asks).min(MOST_BETWEEN_CHECKPOINTS);
+        longest.max(occasion.unsaved_limit) / SEGMENT * SEGMENT - LAST_ROOM
     }
 
     pub fn note_snapshot_begun(&mut self) {
@@ -119,12 +142,6 @@ impl Growth {
         let between = u32::try_from(snapshot.saturating_sub(self.on_disk).max(1)).unwrap_or(u32::MAX);
         configured.filter(|_| !is_disk_tight).unwrap_or(between)
     }
-}
-
-/// A checkpoint closes the open segment, and wastes the zeros in the rest of it. So it is due just before a segment is full, and
-/// before the store would ask for it in the middle of the next one.
-fn log_between_checkpoints(unsaved_limit: u64) -> u64 {
-    unsaved_limit.clamp(SEGMENT, LOG_BETWEEN_CHECKPOINTS) / SEGMENT * SEGMENT - LAST_ROOM
 }
 
 /// Returns the bytes of applied entries that stay in memory. In file mode the size of the data says nothing about the memory.
@@ -169,6 +186,38 @@ mod tests {
         assert!(growth.is_snapshot_due(&in_files));
         growth.note_restored(200);
         assert!(!growth.is_snapshot_due(&in_files));
+    }
+
+    /// Returns the MiB of log at the first checkpoint, if one of `rewrites` written pages is new. All sizes are in MiB.
+    fn interval([data, spare_disk, memory_limit, rewrites, threshold]: [u64; 5]) -> u64 {
+        let mut growth = Growth::default();
+        growth.measure(data * MB, memory_limit * MB / 16);
+        let due = (1..=4000).find(|quarters| {
+            growth.count_entry(MB / 4);
+            growth.is_snapshot_due(&Occasion {
+                threshold,
+                is_in_files: true,
+                unsaved: quarters * MB / 4 / rewrites,
+                unsaved_limit: (memory_limit * MB / 20).min(16 * MB),
+                spare_disk: spare_disk * MB,
+                ..Occasion::default()
+            })
+        });
+        due.unwrap().div_ceil(4)
+    }
+
+    #[test]
+    fn checkpoints_follow_the_data_as_far_as_memory_and_disk_allow() {
+        const AMPLE: u64 = 1 << 20;
+        let by_data = [0, 30, 130, 300, AMPLE].map(|data| interval([data, AMPLE, AMPLE, 100, 0]));
+        assert_eq!(by_data, [16, 16, 32, 64, 64]);
+        let by_disk = [0, 300, 512].map(|spare| interval([AMPLE, spare, AMPLE, 100, 0]));
+        assert_eq!(by_disk, [16, 16, 32]);
+        let by_memory = [60, 200, 320, 512].map(|limit| interval([AMPLE, AMPLE, limit, 100, 0]));
+        assert_eq!(by_memory, [3, 8, 16, 32]);
+        let by_new_pages = [1, 2, 3].map(|rewrites| interval([AMPLE, AMPLE, AMPLE, rewrites, 0]));
+        assert_eq!(by_new_pages, [16, 32, 48]);
+        assert_eq!(interval([AMPLE, AMPLE, AMPLE, 100, u64::MAX]), 64);
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Tests what a node in file mode asks of its disk: a full one can be emptied, readers keep little space, and scans few requests.
 
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -97,6 +98,32 @@ impl Host {
         self.resize_log();
         self.member.release_space();
     }
+}
+
+#[test]
+fn unsaved_pages_count_once_unless_the_disk_is_tight() {
+    for_seeds(5, &["checkpoint"], |_| {
+        let (mut host, mut changed) = (Host::new(Some(10_000)), HashSet::new());
+        host.commit(0, &pages(300, 2..=300));
+        host.checkpoint();
+        for _ in 0..100 {
+            let numbers: BTreeSet<u32> = (0..3).map(|_| 2 + below(299) as u32 / (1 + below(30) as u32)).collect();
+            host.commit(0, &pages(300, numbers.iter().copied()));
+            changed.extend(numbers.into_iter().chain([1]));
+            assert_eq!(host.member.store.unsaved(), changed.len());
+            if below(20) == 0 {
+                note("checkpoint");
+                host.checkpoint();
+                changed.clear();
+            }
+        }
+        host.checkpoint();
+        host.member.directory.0.lock().foreign = host.free() - SEGMENT;
+        host.member.store.disk_state();
+        (0..SEGMENT / 4).for_each(|_| host.commit(0, &pages(300, 2..=2)));
+        assert_eq!(host.member.store.unsaved(), SEGMENT / 2);
+        assert!(host.member.store.wants_snapshot(false));
+    });
 }
 
 #[test]
