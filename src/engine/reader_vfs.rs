@@ -25,6 +25,10 @@ pub(crate) trait Pages {
     fn size(&self) -> u64;
     /// Fills `into` from one page. Returns false if that has failed.
     fn read(&mut self, position: u64, into: &mut [u8]) -> bool;
+    /// Returns true if the caller wants the call to end, although it has processor time left.
+    fn is_late(&self, _now: Instant) -> bool {
+        false
+    }
 }
 
 struct Call<'a> {
@@ -39,6 +43,9 @@ struct Call<'a> {
 impl Call<'_> {
     fn has_time(&mut self) -> bool {
         let now = Instant::now();
+        if self.pages.is_late(now) {
+            return false;
+        }
         if now < self.next_look {
             return true;
         }

@@ -4,6 +4,7 @@
 //! The C code in vendor/glue records timestamps and calls this module through `engine/sessions.rs`. It holds the event loop's
 //! lock during these calls, so nothing here blocks.
 
+pub(crate) mod attempts;
 mod facts;
 mod ledger;
 mod literals;

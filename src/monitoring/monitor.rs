@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use super::attempts::{self, Recipient, Sums};
 use super::facts::{EMPTY_IDLE, Facts, Texts, Times};
 use super::ledger::{Key, LONGEST_SUMMED, Ledger};
 use super::literals::{LookUp, without_literals};
@@ -94,7 +95,7 @@ pub(crate) struct Monitor {
     lock_waits: Histogram,
     slow_statements: AtomicU64,
     worker_reads: AtomicU64,
-    /// Every caller holds the loop lock, so nobody waits for this one.
+    /// Apart from a request for the metrics, every caller holds the loop lock.
     ledger: Mutex<Ledger>,
     stops: [AtomicU64; CAUSES.len()],
     started: Instant,
@@ -104,6 +105,8 @@ pub(crate) struct Monitor {
 
 impl Monitor {
     pub(crate) fn new(id: u64, address: &str, limits: Limits) -> Self {
+        // Those of an earlier node at this address.
+        Self::take_own_attempts(address);
         Self {
             node: format!("node {id} at {address}"),
             address: address.to_owned(),
@@ -235,9 +238,20 @@ impl Monitor {
 
     /// Adds the reads that a worker has answered itself. Returns false if its report is malformed.
     pub(crate) fn add_report(&self, entries: &[u8]) -> bool {
-        let Ok(lines) = StatementLine::decode_all(entries) else {
-            return false;
-        };
+        let lines = StatementLine::decode_all(entries);
+        lines.map(|lines| self.add_attempts(lines)).is_ok()
+    }
+
+    /// Removes the sums of this process's own attempts from their seats.
+    fn take_own_attempts(address: &str) -> Vec<Sums> {
+        attempts::take(|it| it.recipient == Recipient::OwnNode && it.node == address)
+    }
+
+    fn add_own_attempts(&self) {
+        self.add_attempts(Self::take_own_attempts(&self.address).iter().flat_map(Sums::lines));
+    }
+
+    fn add_attempts(&self, lines: impl IntoIterator<Item = StatementLine>) {
         let mut ledger = self.ledger.lock();
         for StatementLine { subject, text, totals } in lines {
             // Masking leaves no control characters, and at most triples a text.
@@ -247,10 +261,10 @@ impl Monitor {
             self.statements[0].add_several(totals.calls, totals.time);
             self.worker_reads.fetch_add(totals.calls, Ordering::Relaxed);
         }
-        true
     }
 
     pub(crate) fn totals(&self) -> Vec<StatementLine> {
+        self.add_own_attempts();
         self.ledger.lock().lines()
     }
 
@@ -408,6 +422,7 @@ impl Monitor {
 
     /// Adds the node's statement and session metrics to `into`, each with `labels`.
     pub(crate) fn add_metrics(&self, labels: &[Label], into: &mut Families) {
+        self.add_own_attempts();
         let with = |label, value: &str| [labels, &[(label, value.to_owned())]].concat();
         for (kind, histogram) in ["read", "write"].into_iter().zip(&self.statements) {
             let help = "Duration of the statements that the node ran, with waits for the write lock and commits.";

@@ -149,11 +149,7 @@ pub trait OwnCopy {
 /// `max_age` is None for a linearizable read. `leader_at` is the time of the leader's last answer to the reader's handle, which
 /// must see its own writes and never older data than before.
 pub fn prove(copy: &mut impl OwnCopy, max_age: Option<Duration>, leader_at: &LatestBootTime) -> Result<Proof> {
-    let since = match max_age {
-        Some(age) if keeps("own_writes") => copy.now().before(age).max(leader_at.get()),
-        Some(age) => copy.now().before(age),
-        None => copy.now(),
-    };
+    let since = oldest_allowed(copy.now(), max_age, leader_at);
     let has_node = copy.shared_proofs().is_some();
     // Bounded reads in the node's process need no request at all.
     let asks_node = !has_node || max_age.is_none();
@@ -172,6 +168,16 @@ pub fn prove(copy: &mut impl OwnCopy, max_age: Option<Duration>, leader_at: &Lat
     // A follower opens only databases that it has, so this comes last. It may reach a restarted engine, which has applied less.
     copy.connect()?;
     shared_proof(copy, since).ok_or_else(|| behind("it is starting"))
+}
+
+/// Returns the time before which all acknowledged writes must be visible to a read that begins `now`.
+#[inline]
+pub fn oldest_allowed(now: BootTime, max_age: Option<Duration>, leader_at: &LatestBootTime) -> BootTime {
+    match max_age {
+        Some(age) if keeps("own_writes") => now.before(age).max(leader_at.get()),
+        Some(age) => now.before(age),
+        None => now,
+    }
 }
 
 fn shared_proof(copy: &impl OwnCopy, since: BootTime) -> Option<Proof> {

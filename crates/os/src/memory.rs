@@ -6,7 +6,7 @@ mod cgroup;
 mod limit;
 mod statement;
 
-pub use budget::{Budget, Figures};
+pub use budget::{Budget, Figures, set_read_caches};
 pub use limit::Refusal;
 pub use statement::StatementMemory;
 

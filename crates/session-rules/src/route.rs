@@ -17,12 +17,20 @@ pub enum Route {
     /// The leader answers, because the copy would have to wait for pending commits (docs/internals/adr/0022).
     Detour,
     /// The caller's thread runs the SELECT over cached pages, usually without a request (docs/internals/adr/0025). The connection
-    /// at this place provides the pages, and its node answers if the attempt fails.
+    /// at this place provides the pages. After a failed attempt, the session asks again without `suits_attempt`.
     Attempt(Place),
 }
 
 impl Route {
     pub const COPY: Self = Self::Copy { prepares_detour: false };
+
+    /// Returns the route that only sends a call on the connection at `place`.
+    pub fn at(place: Place) -> Self {
+        match place {
+            Place::Leader => Self::Leader,
+            Place::Copy => Self::COPY,
+        }
+    }
 
     #[inline]
     pub fn place(self) -> Place {
@@ -30,15 +38,6 @@ impl Route {
             Self::Leader | Self::Detour => Place::Leader,
             Self::Copy { .. } => Place::Copy,
             Self::Attempt(place) => place,
-        }
-    }
-
-    /// Returns the route of a call that continues on the connection at `place`.
-    pub fn moved_to(self, place: Place) -> Self {
-        match (self, place) {
-            (Self::Attempt(_), _) => Self::Attempt(place),
-            (_, Place::Leader) => Self::Leader,
-            (_, Place::Copy) => Self::COPY,
         }
     }
 }
@@ -126,10 +125,10 @@ pub fn route(facts: &Facts) -> Route {
         (Node::Absent, _) => Route::Leader,
         (Node::Leads, _) if may_attempt => Route::Attempt(Place::Leader),
         (Node::Leads, _) => Route::Leader,
+        _ if may_attempt => Route::Attempt(Place::Copy),
         (_, Gain::Ready) if may_detour => Route::Detour,
         (Node::Leaves, _) if facts.mode == Mode::EitherNode => Route::Leader,
         (_, Gain::Unconnected) if may_detour => Route::Copy { prepares_detour: true },
-        _ if may_attempt => Route::Attempt(Place::Copy),
         _ => Route::COPY,
     }
 }

@@ -1,7 +1,8 @@
 //! Takes a call from the caller to a node and back.
 //!
-//! `execute` chooses the route, and records and counts the result. `run` is the loop, which carries out the policy's steps.
-//! `attempt` connects and applies the settings, and `send` makes the requests. The call ends in `note_success` or `fail`.
+//! `execute` lets `try_here` answer a SELECT, or chooses the route, and records and counts the result. `run` is the loop, which
+//! carries out the policy's steps. `attempt` connects and applies the settings, and `send` makes the requests. The call ends in
+//! `note_success` or `fail`.
 
 use std::borrow::Cow;
 use std::time::Instant;
@@ -10,18 +11,21 @@ use dqlitepy_session_rules::policy::{RECONNECT_PAUSE, Scope, Situation, Step, Tr
 use dqlitepy_session_rules::replay::is_lost_leader;
 
 use super::call::Call;
+use super::connection::rows::Receiver;
 use super::empty::Progress;
 use super::failure::{self, Failed};
 use super::lost_leaders::LostLeaders;
 use super::replay::{self, recording, recovery, survey};
 use super::transaction::{Cause, RAISE_TIMEOUT, Transaction, lost_error};
 use super::variants::{self, READ_ONLY};
+use super::worker::Effort;
 use super::{Attempt, Changes, Place, Route, Session, local_reads, pipelined, receipts, worker};
 use crate::db::sql::value::check_text;
 use crate::db::sql::{Kind as Sql, Statement, Variant};
 use crate::error::{Error, Kind, Result};
 use crate::fork;
-use crate::metrics::Count;
+use crate::metrics::{self, Count};
+use crate::wire::Params;
 
 /// SQLITE_NOMEM, SQLITE_IOERR and SQLITE_FULL.
 const NO_MEMORY_OR_DISK: [i32; 3] = [7, 10, 13];
@@ -44,19 +48,30 @@ impl Session {
             if statement.kind == Sql::Commit && self.is_read_only() {
                 return self.execute(&Statement::of("ROLLBACK"), call, deadline);
             }
+            if let Some(deferred) = self.state.without_lock(statement) {
+                return self.execute(&deferred, call, deadline);
+            }
             self.check_unseen(statement, deadline)?;
         }
         let (began, was_inside, was_in_transaction) = (Instant::now(), self.is_inside(), self.in_transaction());
-        if !call.continues() {
+        let mut failed_attempt = None;
+        if let Call::Query(params, _, receiver) = call {
+            match self.try_here(statement, *params, receiver, began, Effort::Usual { deadline }) {
+                Ok(true) => return Ok(Changes::default()),
+                Ok(false) => {}
+                Err(failed) => failed_attempt = Some(failed),
+            }
+        }
+        if !call.continues() && failed_attempt.is_none() {
             self.route = local_reads::choose(self, statement, call, deadline);
             self.select_wrote = false;
         }
         if self.replay.is_on() {
             recording::before(self, call);
         }
-        let done = match self.settings.pipelines_commits {
-            true => self.run_pipelined(statement, call, began, deadline),
-            false => self.run(statement, call, began, deadline),
+        let done = match failed_attempt {
+            None if self.settings.pipelines_commits => self.run_pipelined(statement, call, began, deadline),
+            failed => self.run_after(failed, statement, call, began, deadline),
         };
         local_reads::note_time(self, statement, began);
         let progress = if was_in_transaction {
@@ -77,6 +92,47 @@ impl Session {
             (None, Ok(_)) => {}
         }
         done
+    }
+
+    /// Answers a query on this thread, if that needs no request, no new schema and no time beyond `until`. Otherwise returns
+    /// false, and the caller still has to run the query.
+    pub(in crate::db) fn try_at_once(
+        &mut self,
+        statement: &Statement<'_>,
+        params: Params<'_>,
+        receiver: &mut Receiver<'_>,
+        until: Instant,
+    ) -> bool {
+        let tried = self.try_here(statement, params, receiver, Instant::now(), Effort::AtOnce { until });
+        matches!(tried, Ok(true))
+    }
+
+    /// Makes an attempt if the route allows one. Returns true if `receiver` has the whole result, and the call is counted.
+    #[inline]
+    fn try_here(
+        &mut self,
+        statement: &Statement<'_>,
+        params: Params<'_>,
+        receiver: &mut Receiver<'_>,
+        began: Instant,
+        effort: Effort,
+    ) -> Attempt<bool> {
+        let Some(place) = local_reads::attempt_place(self, statement, receiver) else {
+            return Ok(false);
+        };
+        (self.route, self.select_wrote) = (Route::Attempt(place), false);
+        let Some(took) = worker::try_read(self, statement, params, receiver, (began, effort))? else {
+            self.route = Route::at(place);
+            return Ok(false);
+        };
+        self.progress = Progress::Nothing.after(statement, true, false);
+        self.replay.stop_recording();
+        match place {
+            Place::Leader => self.reads.note_leader(),
+            Place::Copy => self.metrics().add(self.reads.count(), 1),
+        }
+        self.metrics().call(metrics::Call::Read, took, None);
+        Ok(true)
     }
 
     fn is_read_only(&self) -> bool {
@@ -121,9 +177,24 @@ impl Session {
         began: Instant,
         deadline: Instant,
     ) -> Result<Changes> {
+        self.run_after(None, statement, call, began, deadline)
+    }
+
+    /// Like `run`, for a call whose first request may have `failed` already.
+    fn run_after(
+        &mut self,
+        failed: Option<Failed>,
+        statement: &Statement<'_>,
+        call: &mut Call<'_>,
+        began: Instant,
+        deadline: Instant,
+    ) -> Result<Changes> {
         let mut statement = Cow::Borrowed(statement);
         let (mut tries, mut lost_leaders) = (Tries::default(), LostLeaders::default());
-        let mut outcome = self.attempt(&statement, call, &mut lost_leaders, began, deadline)?;
+        let mut outcome = match failed {
+            Some(failed) => Err(failed),
+            None => self.attempt(&statement, call, &mut lost_leaders, began, deadline)?,
+        };
         // The statement's own error, if `outcome` is that of the question which has followed it.
         let mut refusal = None;
         loop {
@@ -148,8 +219,10 @@ impl Session {
             let mut answer = None;
             match step {
                 Step::Fail => {
+                    let base = receipts::Base::of(self).filter(|_| at.scope == Scope::Transaction);
                     let error = self.fail(&statement, failed, at.scope, at.time_left.is_zero());
-                    return self.end_lost(&statement, refusal.unwrap_or(error));
+                    let ended = self.end_lost(&statement, refusal.unwrap_or(error))?;
+                    return base.map_or(Ok(()), |it| it.confirm(self, deadline)).map(|()| ended);
                 }
                 Step::Wait(pause) => {
                     self.metrics().add(Count::Retries, 1);
@@ -358,12 +431,6 @@ impl Session {
             self.apply_counters(rowid, statement, deadline)?;
         }
         worker::note_sent(self, statement);
-        if let Call::Query(params, _, receiver) = call
-            && matches!(self.route, Route::Attempt(_))
-            && worker::try_read(self, statement, *params, receiver, deadline)?
-        {
-            return Ok(Changes::default());
-        }
         let text = self
             .settings
             .replacement(statement, || self.state.data_version_offset(self.leader.number));

@@ -57,6 +57,9 @@ impl Instance {
     /// Makes a node that has started available to the other handles of this process.
     pub(crate) fn publish(self: &Arc<Self>) {
         self.callbacks.reads().set_connector(self.connector(Metrics::new()));
+        if self.config.options.caller_threads {
+            crate::db::allow_attempts(&self.me.address, self.config.options.memory_limit);
+        }
         RUNNING.get().lock().push(Arc::downgrade(self));
     }
 

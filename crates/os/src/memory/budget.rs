@@ -22,6 +22,14 @@ const FAR: u64 = 70;
 /// The total size in bytes of the databases of all nodes in this process.
 static ALL_DATA: PerProcess<AtomicU64> = PerProcess::new();
 
+/// The bytes of the pages and SQLite connections with which sessions of this process answer reads themselves.
+static READ_CACHES: PerProcess<AtomicU64> = PerProcess::new();
+
+/// Records the size of those caches, which the nodes of this process subtract from their free memory.
+pub fn set_read_caches(bytes: u64) {
+    READ_CACHES.get().store(bytes, Relaxed);
+}
+
 pub struct Budget {
     address: String,
     set: Option<u64>,
@@ -100,6 +108,7 @@ impl Budget {
             cgroup: cgroup.0,
             data,
             others: self.all_data.load(Relaxed).saturating_sub(data),
+            caches: READ_CACHES.get().load(Relaxed),
         }
     }
 

@@ -39,6 +39,8 @@ pub(super) struct Usage {
     pub(super) data: u64,
     /// The total size of the databases of the process's other nodes, which share the cgroup.
     pub(super) others: u64,
+    /// The caches of the process's sessions. They reduce only the free memory, because replicated data must never fail on them.
+    pub(super) caches: u64,
 }
 
 /// An error for exceeding the memory limit. Its message tells the user what to do.
@@ -137,11 +139,11 @@ impl Usage {
     }
 
     /// Returns the free memory in bytes, or None if it is unlimited. The result is what remains of the memory limit after
-    /// subtracting a reserve (see `ceiling`) and the size of the databases.
+    /// subtracting a reserve (see `ceiling`), the databases and the caches.
     fn room(&self) -> Option<u64> {
         let others = if self.set.is_some() { 0 } else { self.others };
         self.limit()
-            .map(|limit| ceiling(limit).saturating_sub(self.data + others))
+            .map(|limit| ceiling(limit).saturating_sub(self.data + others + self.caches))
     }
 
     /// Returns the bytes by which memory use may grow before `within_cgroup` fails, or None without a cgroup limit.
@@ -234,6 +236,7 @@ mod tests {
             cgroup,
             data,
             others: 0,
+            caches: 0,
         }
     }
 

@@ -11,7 +11,7 @@ pub(super) const BOUNDS: [u64; 16] = [
 ];
 pub(super) const BUCKETS: usize = BOUNDS.len() + 1;
 
-/// A lock-free histogram of durations. Any thread may read it, but only one thread at a time may add to it.
+/// A lock-free histogram of durations.
 #[derive(Default)]
 pub struct Histogram {
     buckets: [AtomicU64; BUCKETS],
@@ -34,7 +34,7 @@ impl Histogram {
             (&self.buckets[bucket.unwrap_or(BOUNDS.len())], count),
             (&self.nanos, nanos),
         ] {
-            counter.store(counter.load(Ordering::Relaxed).wrapping_add(more), Ordering::Relaxed);
+            counter.fetch_add(more, Ordering::Relaxed);
         }
     }
 

@@ -22,6 +22,7 @@ use dqlitepy_session_rules::policy::RECONNECT_PAUSE;
 use crate::client::{Broken, Conn, Opening};
 use crate::db::session::failure::{Failed, code, failure, not_run};
 use crate::db::session::transaction::{Cause, Transaction};
+use crate::db::session::worker::pool::Ticket;
 use crate::db::session::{Attempt, Changes, Target, pipelined};
 use crate::error::{Error, Kind, Result};
 use crate::limits;
@@ -35,6 +36,8 @@ const OPEN_LOCAL: u64 = 1;
 const OPEN_WRITER: u64 = 2;
 /// The OPEN flag that lets a crowded leader close the connection while it is idle. [protocol 5]
 const OPEN_FOR_DETOURS: u64 = 16;
+/// The OPEN flag that lets BEGIN IMMEDIATE get the write lock before earlier commits are durable. [protocol 5.4]
+const OPEN_EARLY_LOCKS: u64 = 64;
 /// The OPEN flag that asks the leader to mark the results whose rowid is an earlier statement's. [protocol 5.6]
 const OPEN_MARKS_ROWIDS: u64 = 128;
 /// The maximum pause between OPEN requests while the node answers them with `NOT_LEADER`.
@@ -108,11 +111,28 @@ struct Live {
 /// What the reads in the caller's process know about a connection.
 #[derive(Default)]
 pub(super) struct WorkerState {
-    /// Whether it leads to the shared node in another process. None until the first such read.
-    pub(super) is_beside_node: Option<bool>,
+    pub(super) beside: Beside,
+    pub(super) ticket: Option<Ticket>,
+    /// The short id of the node's cluster, or 0 if the node knows none.
+    pub(super) cluster: u64,
     /// The id of the database's change history, from the last answer to VERSION, and the time of that answer.
     pub(super) lineage: Option<(u64, Instant)>,
     seen_open: Option<Instant>,
+}
+
+/// The node to which a connection leads, as far as attempts are concerned.
+#[derive(Clone, Copy)]
+pub(super) enum Beside {
+    /// The node has answered so many reads that could have been attempts.
+    Unknown { reads: u8 },
+    HostsNode(WorkerTerms),
+    OtherNode,
+}
+
+impl Default for Beside {
+    fn default() -> Self {
+        Self::Unknown { reads: 0 }
+    }
 }
 
 impl Connection {
@@ -162,7 +182,7 @@ impl Connection {
                     0
                 }
                 | if seeks_leader {
-                    OPEN_WRITER | OPEN_MARKS_ROWIDS | (u64::from(*idle_lock_ms) << 8) | (waited_ms << 32)
+                    OPEN_WRITER | OPEN_EARLY_LOCKS | OPEN_MARKS_ROWIDS | (u64::from(*idle_lock_ms) << 8) | (waited_ms << 32)
                 } else {
                     OPEN_LOCAL
                 },
@@ -289,12 +309,15 @@ impl Connection {
 
     /// Returns None if reads in the caller's process would not save requests, or if the node has ended the session.
     pub(super) fn check_for_worker(&mut self, now: Instant) -> Option<WorkerTerms> {
+        let Beside::HostsNode(terms) = self.live.worker.beside else {
+            return None;
+        };
         let conn = self.live.conn.as_ref().filter(|conn| !conn.lacks_shared_state())?;
         let seen_open = &mut self.live.worker.seen_open;
         if seen_open.is_none_or(|seen| now >= seen + BETWEEN_LOOKS) {
             *seen_open = Some(conn.is_silent().then_some(now)?);
         }
-        conn.worker_terms
+        Some(terms)
     }
 
     pub(super) fn is_open(&self) -> bool {

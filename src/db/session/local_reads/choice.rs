@@ -8,10 +8,35 @@ use dqlitepy_session_rules::route::{Facts, Gain, Mode, Node, Open, Route, Work, 
 
 use super::{ReadMode, detours, host_node};
 use crate::db::session::call::Call;
+use crate::db::session::connection::rows::Receiver;
 use crate::db::session::{Place, Session, worker};
 use crate::db::sql::{Kind as Sql, Statement};
 
-/// Returns the route on which a call is tried first.
+/// Returns the connection beside which a query gets an attempt. Sends nothing and never waits.
+#[inline]
+pub(in crate::db::session) fn attempt_place(
+    session: &mut Session,
+    statement: &Statement<'_>,
+    receiver: &Receiver<'_>,
+) -> Option<Place> {
+    // The search for the leader has a lock that all sessions share. While attempts succeed, the node's role needs no look.
+    let role = |session: &mut Session| match session.route {
+        Route::Attempt(Place::Leader) => Node::Leads,
+        Route::Attempt(Place::Copy) => Node::Follows,
+        _ => host_node(session),
+    };
+    let work = if statement.spare { Work::Query } else { Work::Other };
+    let facts = Facts {
+        suits_attempt: worker::suits(session, statement, receiver),
+        ..facts(session, work, false, role)
+    };
+    match route(&facts) {
+        Route::Attempt(place) => Some(place),
+        _ => None,
+    }
+}
+
+/// Returns the route of a call that no attempt has answered.
 #[inline]
 pub(in crate::db::session) fn choose(
     session: &mut Session,
@@ -20,7 +45,17 @@ pub(in crate::db::session) fn choose(
     deadline: Instant,
 ) -> Route {
     session.copy.slow_proof = None;
-    let mut facts = facts(session, statement, call);
+    let work = match call {
+        Call::Describe(_) => Work::Other,
+        Call::Query(..) if statement.spare => Work::Query,
+        _ if statement.spare || statement.kind == Sql::BeginReadOnly => Work::Read,
+        _ => Work::Other,
+    };
+    let prepares_select = statement.kind == Sql::Read && matches!(call, Call::Prepare(_));
+    let mut facts = facts(session, work, call.only_compiles() && !prepares_select, host_node);
+    if facts.node == Node::Follows {
+        facts.detour = detours::gain(session, statement);
+    }
     // A preparation that fails corrects one fact, after which the table no longer asks for it.
     loop {
         let chosen = route(&facts);
@@ -46,20 +81,11 @@ pub(in crate::db::session) fn choose(
     }
 }
 
-/// Sends nothing and never waits.
+/// Returns the facts without those about attempts and detours.
 #[inline]
-pub(in crate::db::session) fn facts(session: &mut Session, statement: &Statement<'_>, call: &Call<'_>) -> Facts {
-    let work = match call {
-        Call::Describe(_) => Work::Other,
-        Call::Query(..) if statement.spare => Work::Query,
-        _ if statement.spare || statement.kind == Sql::BeginReadOnly => Work::Read,
-        _ => Work::Other,
-    };
+fn facts(session: &mut Session, work: Work, needs_leader: bool, role: impl FnOnce(&mut Session) -> Node) -> Facts {
     let open = if session.copy.connection.in_transaction() {
-        let prepares_select = statement.kind == Sql::Read && matches!(call, Call::Prepare(_));
-        Open::AtCopy {
-            needs_leader: call.only_compiles() && !prepares_select,
-        }
+        Open::AtCopy { needs_leader }
     } else if session.leader.in_transaction() {
         Open::AtLeader
     } else {
@@ -72,7 +98,7 @@ pub(in crate::db::session) fn facts(session: &mut Session, statement: &Statement
     };
     // The other facts take longer to find, and matter only for such a call.
     let has_choice = work != Work::Other && open == Open::Nothing && mode != Mode::Leader;
-    let node = if has_choice { host_node(session) } else { Node::Absent };
+    let node = if has_choice { role(session) } else { Node::Absent };
     Facts {
         work,
         open,
@@ -80,11 +106,8 @@ pub(in crate::db::session) fn facts(session: &mut Session, statement: &Statement
         node,
         depends_on_leader: has_choice && session.depends_on_leader(),
         has_read_setting: session.leader.has_read_setting() || session.copy.connection.has_read_setting(),
-        suits_attempt: has_choice && worker::suits(session, statement, call),
-        detour: match node {
-            Node::Follows => detours::gain(session, statement),
-            _ => Gain::None,
-        },
+        suits_attempt: false,
+        detour: Gain::None,
     }
 }
 

@@ -23,13 +23,13 @@ use dqlitepy_session_rules::route::{Node, Route};
 use super::call::Call;
 use super::connection::{Connection, Role};
 use super::failure::Failed;
-use super::{Attempt, Changes, Place, Session};
+use super::{Attempt, Changes, Session};
 use crate::client::ReadIndex;
 use crate::db::sql::{Kind as Sql, Statement};
 use crate::error::{Error, Kind, Result};
 use crate::log;
 use crate::metrics::Count;
-pub(super) use choice::choose;
+pub(super) use choice::{attempt_place, choose};
 pub(super) use detours::{end_detour, note_time};
 pub(crate) use mode::{ReadMode, Reads};
 pub(super) use proof::{await_fresh, await_pipelined};
@@ -125,7 +125,7 @@ pub(super) fn redirect(
             .metrics()
             .add(Count::RedirectedReads, (!call.only_compiles()).into()),
     }
-    session.route = session.route.moved_to(Place::Leader);
+    session.route = Route::Leader;
     Ok(())
 }
 
@@ -137,7 +137,7 @@ pub(super) fn try_stale(
     deadline: Instant,
 ) -> Attempt<Changes> {
     let was_open = session.copy.connection.is_open();
-    session.route = session.route.moved_to(Place::Copy);
+    session.route = Route::COPY;
     match session
         .send_to_copy(statement, call, deadline)
         .inspect_err(|failed| note_failure(session, failed))

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::client::BootClock;
 use crate::error::{Error, Result};
-use crate::freshness::{BootTime, LatestBootTime};
+use crate::freshness::{self, BootTime, LatestBootTime};
 use crate::metrics::Count;
 
 const VARIABLE: &str = "DQLITEPY_READ_MODE";
@@ -65,6 +65,16 @@ impl Reads {
 
     pub(in crate::db) fn mode(&self) -> ReadMode {
         self.get().0
+    }
+
+    /// Returns how old the data of a bounded read may be at this moment, or None in the other modes.
+    #[inline]
+    pub(in crate::db) fn allowed_age(&self) -> Option<Duration> {
+        let ReadMode::Bounded(most) = self.mode() else {
+            return None;
+        };
+        let now = BootTime::now();
+        Some(freshness::oldest_allowed(now, Some(most), &self.leader_at).until(now))
     }
 
     /// Creates the state with the mode in DQLITEPY_READ_MODE: `leader` (the default), `linearizable` or `bounded:MS`.

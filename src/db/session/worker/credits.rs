@@ -3,7 +3,7 @@
 //! A request costs one credit. An answer in this process earns one, and an answer of the node an eighth. So, apart from the first
 //! credits, a worker sends at most an eighth more requests than it would without attempts.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 
 /// Balances count eighths.
 const CREDIT: i32 = 8;
@@ -30,10 +30,28 @@ pub(super) enum Outcome {
     Failed,
 }
 
-/// Returns the credits that an attempt has used. Parsing a page of the schema takes about as long as a request, and a worker that
-/// alternates between many databases does that for every read.
-pub(super) fn cost(requests: u32, parsed_pages: u32) -> u32 {
-    requests + parsed_pages.min(16)
+/// What an attempt has done besides running its statement.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Extras {
+    pub(super) requests: u32,
+    /// The number of pages from which SQLite has parsed the schema.
+    pub(super) parsed: u32,
+    pub(super) has_compiled: bool,
+}
+
+impl Extras {
+    /// Returns the credits for it. Parsing a page of the schema takes about as long as a request, and a worker that alternates
+    /// between many databases does that for every read.
+    ///
+    /// In the node's process an answer saves no wake-up, but only about half of a request. Compiling a text that the node has
+    /// compiled too then counts as well.
+    pub(super) fn cost(self, is_in_node: bool) -> u32 {
+        let work = self.requests + self.parsed.min(16);
+        match is_in_node {
+            true => 2 * (work + 2 * u32::from(self.has_compiled)),
+            false => work,
+        }
+    }
 }
 
 /// Limits the time that a process spends on schemas that are too large, or too many to keep. Credits cannot do that, because one
@@ -45,9 +63,12 @@ pub(super) struct Parsing {
 }
 
 impl Parsing {
-    /// Counts a read, and returns true if it may open a new reader.
-    pub(super) fn allow(&mut self) -> bool {
-        self.debt = (self.debt - 1).max(0);
+    pub(super) fn pay(&mut self, reads: u32) {
+        self.debt = (self.debt - i64::from(reads)).max(0);
+    }
+
+    /// Returns true if a new reader may be opened.
+    pub(super) fn allows(&self) -> bool {
         self.debt < MOST_PARSING
     }
 
@@ -59,27 +80,32 @@ impl Parsing {
 /// Texts share one account until their first loss. A text then takes its balance from there, so new texts create no credit.
 pub(super) struct Credits {
     shared: i32,
-    own: HashMap<Account, i32>,
+    own: BTreeMap<Account, i32>,
 }
 
 impl Default for Credits {
     fn default() -> Self {
         Self {
             shared: MOST_SHARED,
-            own: HashMap::new(),
+            own: BTreeMap::new(),
         }
     }
 }
 
 impl Credits {
-    /// Returns how many requests an attempt may send. None means that the node answers.
-    pub(super) fn allow(&mut self, account: Account) -> Option<u32> {
+    /// Returns how many requests an attempt may send, or None if the text gets no attempt.
+    pub(super) fn requests(&self, account: Account) -> Option<u32> {
         let balance = self.own.get(&account).copied().unwrap_or(self.shared.min(MOST));
-        if balance < LEAST {
+        (balance >= LEAST).then_some((balance / CREDIT).unsigned_abs())
+    }
+
+    /// Like `requests`, and after None counts the node's answer.
+    pub(super) fn allow(&mut self, account: Account) -> Option<u32> {
+        let requests = self.requests(account);
+        if requests.is_none() {
             self.add(account, 1);
-            return None;
         }
-        Some((balance / CREDIT).unsigned_abs())
+        requests
     }
 
     pub(super) fn settle(&mut self, account: Account, cost: u32, outcome: Outcome) {

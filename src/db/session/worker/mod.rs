@@ -1,34 +1,40 @@
-//! Tries a SELECT in the caller's process, if another process runs the shared node (docs/internals/adr/0025).
+//! Tries a SELECT on the caller's thread, over cached pages of the host's node (docs/internals/adr/0025).
 //!
-//! The attempt takes the place of the QUERY request, on the same connection and after the same proof of freshness. It reads the state
-//! that the node has applied at this moment. The caller gets all rows or none, and without rows the node runs the statement.
+//! The attempt comes before any request. It reads the state that the node has applied at this moment, if shared memory shows that this
+//! is fresh enough. The caller gets all rows or none, and without rows the call takes its next route.
 //!
 //! | file | job |
 //! | --- | --- |
 //! | `credits` | decides which statements are worth an attempt |
 //! | `pool` | keeps the process's pages and its SQLite connections |
 //! | `view` | shows one state of a database to SQLite, and asks the node for what the pool lacks |
-//! | `report` | tells the node which statements have run here |
+//! | `report` | tells a node in another process which statements have run here |
 
 mod credits;
-mod pool;
+pub(in crate::db) mod pool;
 pub(in crate::db) mod report;
 mod view;
 
 use std::time::{Duration, Instant};
 
-use super::call::Call;
 use super::connection::rows::Receiver;
-use super::failure::{Failed, unread};
-use super::{Attempt, Place, Session, pipelined};
+use super::connection::{Beside, Connection};
+use super::failure::{Failed, not_run, unread};
+use super::{Attempt, Place, Session, Target, pipelined};
+use crate::db::shared_state;
 use crate::db::sql::{Kind as Sql, Lifetime, Statement, Variant};
 use crate::engine::reader;
 use crate::metrics::Count;
+use crate::monitoring::attempts::{self, Recipient};
 use crate::statements::admission::LARGEST_ROW;
 use crate::statements::hash;
 use crate::wire::{Params, Request};
 use credits::Outcome;
-use view::{Node, View};
+use view::{Freshness, Node, View};
+
+/// In the node's process, the node answers so many reads of a connection first. Attempts need three further requests and the shared
+/// memory, which fewer reads would not repay.
+const FIRST_READS_IN_NODE: u8 = 16;
 
 /// The repeatable PRAGMAs that change no SELECT's result.
 const HARMLESS: [&str; 15] = [
@@ -67,101 +73,160 @@ pub(super) fn note_sent(session: &mut Session, statement: &Statement<'_>) {
     }
 }
 
-/// Returns true if `receiver` has got the whole result. An error means that a request has ended the connection.
+/// What an attempt may do for its answer.
+#[derive(Clone, Copy)]
+pub(super) enum Effort {
+    /// It may parse the schema, and ask the node for pages.
+    Usual { deadline: Instant },
+    /// It sends no request and parses no schema. If it fails, it has changed and counted nothing.
+    AtOnce { until: Instant },
+}
+
+/// A short first part means that the result was large the last time. The leader makes reads wait for a pipelined transaction.
+#[inline]
+pub(super) fn suits(session: &Session, statement: &Statement<'_>, receiver: &Receiver<'_>) -> bool {
+    receiver.first_part == 0
+        && statement.variant == Variant::Plain
+        && (session.state.pragmas.iter()).all(|(name, _)| HARMLESS.contains(&name.as_str()))
+        && !pipelined::has_open(session.database())
+}
+
+/// Finds out whether the connection leads to the host's node, and whether that node's SQL works as this library's does.
+#[cold]
+fn look_at_node(connection: &mut Connection, target: &Target, deadline: Instant) -> Attempt<()> {
+    let (address, connector) = (connection.address.clone(), &target.connector);
+    let is_in_process = connection.conn()?.is_in_process();
+    if let Beside::Unknown { reads } = &mut connection.worker().beside
+        && is_in_process
+        && *reads < FIRST_READS_IN_NODE
+    {
+        *reads += 1;
+        return Ok(());
+    }
+    let is_allowed = match is_in_process {
+        true => pool::allows_attempts(&address),
+        false => connector.shared_node() == Some(&address) && !connector.runs_node(),
+    };
+    let conn = connection.conn()?;
+    if is_allowed && is_in_process {
+        // Such a connection has needed neither the node's profile nor its shared memory so far.
+        conn.note_proof();
+        let asked = conn
+            .cluster(0, deadline)
+            .and_then(|_| shared_state::watch(conn, deadline));
+        asked.map_err(|broken| not_run(&broken))?;
+    }
+    let terms = conn
+        .worker_terms
+        .filter(|it| is_allowed && it.build == reader::build_id());
+    if terms.is_some() && !is_in_process {
+        report::note_credentials(&address, connector);
+    }
+    connection.worker().beside = terms.map_or(Beside::OtherNode, Beside::HostsNode);
+    Ok(())
+}
+
+/// Returns the time of the attempt if `receiver` has got the whole result. An error means that a request has ended the connection.
 #[inline]
 pub(super) fn try_read(
     session: &mut Session,
     statement: &Statement<'_>,
     params: Params<'_>,
     receiver: &mut Receiver<'_>,
-    deadline: Instant,
-) -> Attempt<bool> {
-    match is_beside_node(session) && session.wake().check().is_ok() {
-        true => attempt(session, statement, params, receiver, deadline),
-        false => Ok(false),
-    }
-}
-
-/// Returns true if the connection leads to the shared node in another process, and that node's SQL works as this library's does.
-fn is_beside_node(session: &mut Session) -> bool {
-    if let Some(is_so) = session.connection().worker().is_beside_node {
-        return is_so;
-    }
-    let (address, connector) = (session.connection().address.clone(), session.connector());
-    let (is_shared, is_here) = (connector.shared_node() == Some(&address), connector.runs_node());
-    if is_shared && is_here {
-        // This process may have taken the node over, and the node's memory limit does not count a worker's pages.
-        pool::forget_node(&address);
-    }
-    let terms = session.connection().conn().ok().and_then(|conn| conn.worker_terms);
-    let is_so = is_shared && !is_here && terms.is_some_and(|it| it.build == reader::build_id());
-    *session.connection().worker().is_beside_node.insert(is_so)
-}
-
-/// A short first part means that the result was large the last time. The leader makes reads wait for a pipelined transaction.
-#[inline]
-pub(super) fn suits(session: &Session, statement: &Statement<'_>, call: &Call<'_>) -> bool {
-    matches!(call, Call::Query(.., receiver) if receiver.first_part == 0)
-        && statement.variant == Variant::Plain
-        && (session.state.pragmas.iter()).all(|(name, _)| HARMLESS.contains(&name.as_str()))
-        && !pipelined::has_open(session.database())
-}
-
-#[inline(never)]
-fn attempt(
-    session: &mut Session,
-    statement: &Statement<'_>,
-    params: Params<'_>,
-    receiver: &mut Receiver<'_>,
-    deadline: Instant,
-) -> Attempt<bool> {
-    let (sql, began) = (statement.text, Instant::now());
-    let query = Request::Query { db: 0, stmt: 0, params };
-    let size = query.room();
-    if sql.len() + size > LARGEST_ROW as usize || began >= deadline {
-        return Ok(false);
-    }
-    let place = session.place();
-    let connection = match place {
-        Place::Leader => &mut session.leader,
-        Place::Copy => &mut session.copy.connection,
+    (began, effort): (Instant, Effort),
+) -> Attempt<Option<Duration>> {
+    let (connection, fresh) = match session.route.place() {
+        Place::Leader => (&mut session.leader, Freshness::OfLeader),
+        Place::Copy => (
+            &mut session.copy.connection,
+            Freshness::OfCopy(session.reads.allowed_age()),
+        ),
     };
-    let Some(slow_ms) = connection.check_for_worker(began).map(|terms| terms.slow_ms) else {
-        return Ok(false);
-    };
-    let account = (
-        hash::exact(session.target.database.as_bytes()),
-        hash::kind(sql.as_bytes()),
+    let (sql, target, query) = (
+        statement.text,
+        &session.target,
+        Request::Query { db: 0, stmt: 0, params },
     );
-    let Some(start) = pool::start(&connection.address, &session.target.database, account) else {
-        return Ok(false);
+    let (size, (Effort::Usual { deadline: end } | Effort::AtOnce { until: end })) = (query.room(), effort);
+    if !connection.is_open() || sql.len() + size > LARGEST_ROW as usize || began >= end || target.wake.check().is_err()
+    {
+        return Ok(None);
+    }
+    if let (Beside::Unknown { .. }, Effort::Usual { deadline }) = (connection.worker().beside, effort) {
+        look_at_node(connection, target, deadline)?;
+    }
+    let Some(terms) = connection.check_for_worker(began) else {
+        return Ok(None);
     };
-    let mut request = Vec::with_capacity(size);
-    query.encode(&mut request);
+    let Some(basis) = fresh.basis(connection.conn()?, &target.database, effort) else {
+        return Ok(None);
+    };
+    let account = (hash::exact(target.database.as_bytes()), hash::kind(sql.as_bytes()));
+    let lent = (connection.worker().ticket.and_then(|it| it.redeem(began))).or_else(|| match effort {
+        Effort::Usual { .. } => pool::lend(&connection.address, &target.database, account, began),
+        Effort::AtOnce { .. } => None,
+    });
+    let Some(mut lent) = lent else { return Ok(None) };
+    let (ticket, seat) = (lent.ticket, &mut *lent.seat);
+    connection.worker().ticket = Some(ticket);
+    let allowed = match effort {
+        Effort::Usual { .. } => seat.credits.allow(account),
+        Effort::AtOnce { .. } => seat.credits.requests(account),
+    };
+    let Some(allowed) = allowed else { return Ok(None) };
 
-    let mut node = Node::new(connection, start.requests, deadline);
-    let answer = View::current(&mut node, start.database, start.known, place)
-        .and_then(|view| view.query(start.reader, sql, &request, session.settings.column_info));
-    let (requests, parsed, cluster) = (node.requests, node.parsed, node.cluster);
-    let (is_out_of_credit, failure) = (node.is_out_of_credit, node.failure);
-    let took = began.elapsed();
+    let mut node = Node::new(connection, effort, allowed, began);
+    let view = View::current(&mut node, &mut seat.kept, basis, began);
+    let has_run = view.is_some();
+    let answer = view.and_then(|view| {
+        let mut request = Vec::with_capacity(size);
+        query.encode(&mut request);
+        view.query(&mut seat.kept, sql, &request, session.settings.column_info)
+    });
+    let (extras, lacks_pages, failure, took) = (node.extras, node.lacks_pages, node.failure, began.elapsed());
     // The node logs a slow statement, and refuses a result above the session's limit.
-    let is_fast = slow_ms == 0 || took < Duration::from_millis(slow_ms);
+    let is_fast = terms.slow_ms == 0 || took < Duration::from_millis(terms.slow_ms);
     let answer = answer.filter(|it| is_fast && receiver.has_room_for(it.body.len() + 8));
-    let outcome = match answer {
-        Some(_) => Outcome::Answered,
-        None if is_out_of_credit || failure.is_some() => Outcome::LacksPages,
-        None => Outcome::Failed,
+    let outcome = match (&answer, effort) {
+        (Some(_), _) => Outcome::Answered,
+        (None, Effort::AtOnce { .. }) => return Ok(None),
+        _ if !has_run || lacks_pages || failure.is_some() => Outcome::LacksPages,
+        _ => Outcome::Failed,
     };
-    pool::settle(account, requests, parsed, outcome);
+    let is_in_process = connection.conn().is_ok_and(|conn| conn.is_in_process());
+    seat.credits.settle(account, extras.cost(is_in_process), outcome);
+    lent.parsed = extras.parsed;
     let Some(answer) = answer else {
-        session.metrics().add(Count::RepeatedWorkerReads, 1);
-        return failure.filter(Failed::ends_connection).map_or(Ok(false), Err);
+        // The database may have left the pool.
+        if pool::with(lent.seat.kept.database, |_| ()).is_none() {
+            lent.seat.kept.reader = None;
+        }
+        let has_tried = has_run || extras.requests != 0;
+        target
+            .connector
+            .metrics()
+            .add(Count::RepeatedWorkerReads, has_tried.into());
+        return failure.filter(Failed::ends_connection).map_or(Ok(None), Err);
     };
-    session.metrics().add(Count::WorkerReads, 1);
-    report::count(session.connector(), cluster, answer.statement, answer.rows, took);
+    drop(lent);
+    target.connector.metrics().add(Count::WorkerReads, 1);
+    let recipient = match is_in_process {
+        true => Recipient::OwnNode,
+        false => Recipient::Cluster(connection.worker().cluster),
+    };
+    if attempts::count(
+        ticket.seat,
+        &connection.address,
+        recipient,
+        answer.statement,
+        answer.rows,
+        took,
+    ) && !is_in_process
+    {
+        report::send_soon();
+    }
     let taken = receiver.take_stored(answer.body);
     taken
-        .map(|()| true)
+        .map(|()| Some(took))
         .map_err(|error| Failed::Ended(unread(statement, error)))
 }

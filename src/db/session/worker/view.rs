@@ -4,86 +4,171 @@ use std::time::{Duration, Instant};
 
 use dqlitepy_core::variation::keeps;
 
-use super::pool::{self, Lent};
-use crate::client::Published;
-use crate::db::session::Place;
+use super::Effort;
+use super::credits::Extras;
+use super::pool::{self, Kept};
+use crate::client::{Conn, Published};
 use crate::db::session::connection::Connection;
 use crate::db::session::failure::{Failed, ended, not_run, refused, unexpected};
 use crate::db::shared_state;
 use crate::db::sql::Statement;
 use crate::engine::reader::{Answer, Pages, Reader};
 use crate::page_cache::{ReadAhead, State};
-use crate::pages::{self, Field, HEADER_SIZE, PAGE_SIZE, Page};
+use crate::pages::{self, ANY_APPLIED, DatabaseKey, Field, HEADER_SIZE, PAGE_SIZE, Page, Pending};
 use crate::wire::{Request, Response};
 
 /// After this time a session asks for the version even if nothing was applied. Shared memory does not show that the node has closed
 /// the session's database.
 const LONGEST_TRUST: Duration = Duration::from_secs(1);
 
+/// In the node's process, an attempt ends after so many pages, and after `LONGEST_IN_NODE` without its requests. The node runs longer
+/// statements without its loop lock anyway, and copies no pages for them.
+const MOST_READS_IN_NODE: u32 = 64;
+const LONGEST_IN_NODE: Duration = Duration::from_millis(1);
+
+/// How long a read beside pending entries waits for the node to end its turn. A request would wait for that turn and for the entries.
+const PATIENCE: Duration = Duration::from_micros(500);
+
+/// How the node's shared memory has to show that its state is fresh enough.
+#[derive(Clone, Copy)]
+pub(super) enum Freshness {
+    /// By the leader's lease. Otherwise the leader's answer to VERSION has the proof of any read.
+    OfLeader,
+    /// By a follower's read lease, or for a bounded read by this age.
+    OfCopy(Option<Duration>),
+}
+
+/// What shared memory has shown after the read began.
+#[derive(Clone, Copy)]
+pub(super) struct Basis {
+    /// The index that the attempt's state must have. None if only an answer to VERSION can tell.
+    applied: Option<u64>,
+    /// Set if that state is only fresh enough for pages that no pending entry touches (docs/internals/adr/0026).
+    pending: Option<Pending>,
+}
+
+impl Basis {
+    /// Returns None without a lease, or if a pending entry touches every page.
+    fn beside_pending(conn: &Conn, database: &str, effort: Effort) -> Option<Self> {
+        let patience = match effort {
+            Effort::Usual { .. } => PATIENCE,
+            Effort::AtOnce { .. } => Duration::ZERO,
+        };
+        let memory = conn.shared_memory()?;
+        let pending = memory.pending(DatabaseKey::of(database.as_bytes()), patience)?;
+        memory.spares(pending, pending.applied, &[]).then_some(Self {
+            applied: Some(pending.applied),
+            pending: Some(pending),
+        })
+    }
+}
+
+impl Freshness {
+    /// Returns None if a follower's copy may be too old.
+    #[inline]
+    pub(super) fn basis(self, conn: &Conn, database: &str, effort: Effort) -> Option<Basis> {
+        let applied = match self {
+            Self::OfLeader | Self::OfCopy(None) => conn.published(Published::Current),
+            Self::OfCopy(Some(age)) => {
+                conn.published(Published::Within(age))?;
+                conn.published(Published::Applied)
+            }
+        };
+        let unchecked = Basis { applied, pending: None };
+        match (self, applied) {
+            (Self::OfLeader, None) => Basis::beside_pending(conn, database, effort).or(Some(unchecked)),
+            (Self::OfCopy(None), None) => Basis::beside_pending(conn, database, effort),
+            _ => Some(unchecked),
+        }
+    }
+}
+
 /// The session's connection, for a limited number of requests.
 pub(super) struct Node<'a> {
     connection: &'a mut Connection,
+    effort: Effort,
+    is_in_process: bool,
     allowed: u32,
-    deadline: Instant,
-    pub(super) requests: u32,
-    /// The short id of the node's cluster, or 0 if the node knows none.
-    pub(super) cluster: u64,
-    /// The number of pages from which SQLite has parsed the schema.
-    pub(super) parsed: u32,
-    pub(super) is_out_of_credit: bool,
+    /// When the attempt is abandoned, if that is before the reader's own limit.
+    end: Option<Instant>,
+    pub(super) extras: Extras,
+    /// Whether the attempt has stopped for a reason that does not lie in its statement.
+    pub(super) lacks_pages: bool,
     pub(super) failure: Option<Failed>,
 }
 
 impl<'a> Node<'a> {
-    pub(super) fn new(connection: &'a mut Connection, allowed: u32, deadline: Instant) -> Self {
+    #[inline]
+    pub(super) fn new(connection: &'a mut Connection, effort: Effort, allowed: u32, began: Instant) -> Self {
+        let is_in_process = connection.conn().is_ok_and(|conn| conn.is_in_process());
+        let (allowed, end) = match effort {
+            Effort::Usual { .. } => (allowed, is_in_process.then(|| began + LONGEST_IN_NODE)),
+            Effort::AtOnce { until } => (0, Some(until)),
+        };
         Self {
             connection,
+            effort,
+            is_in_process,
             allowed,
-            deadline,
-            requests: 0,
-            cluster: 0,
-            parsed: 0,
-            is_out_of_credit: false,
+            end,
+            extras: Extras::default(),
+            lacks_pages: false,
             failure: None,
         }
     }
 
+    /// Runs `work` outside the attempt's time.
+    fn untimed<T>(&mut self, work: impl FnOnce(&mut Self) -> T) -> T {
+        let began = Instant::now();
+        let result = work(self);
+        self.end = self.end.map(|end| end + began.elapsed());
+        result
+    }
+
     /// Sends `request`. `take` returns None for an answer of the wrong kind.
     fn ask<T>(&mut self, request: &Request<'_>, take: impl FnOnce(&Response<'_>) -> Option<T>) -> Option<T> {
-        self.is_out_of_credit = self.requests == self.allowed;
-        let conn = self.connection.conn().ok().filter(|_| !self.is_out_of_credit)?;
-        self.requests += 1;
-        conn.mark_next_as_workers();
-        let taken = match conn.call(request, self.deadline) {
-            Ok(Response::Failure { code, message }) => Err(refused(&Statement::READ, code, message)),
-            Ok(answer) => take(&answer).ok_or_else(|| unexpected(&Statement::READ, request.name(), &answer)),
-            Err(broken) => Err(ended(&Statement::READ, broken)),
+        let (Effort::Usual { deadline }, true) = (self.effort, self.extras.requests < self.allowed) else {
+            self.lacks_pages = true;
+            return None;
         };
+        self.extras.requests += 1;
+        let taken = self.untimed(|node| {
+            let conn = node.connection.conn()?;
+            conn.mark_next_as_workers();
+            match conn.call(request, deadline) {
+                Ok(Response::Failure { code, message }) => Err(refused(&Statement::READ, code, message)),
+                Ok(answer) => take(&answer).ok_or_else(|| unexpected(&Statement::READ, request.name(), &answer)),
+                Err(broken) => Err(ended(&Statement::READ, broken)),
+            }
+        });
         taken.map_err(|failed| self.failure = Some(failed)).ok()
     }
 
-    /// Returns a state that has all that the node has applied. On a copy, the session has just proven that this is fresh enough.
-    /// A leader's shared memory counts only under its lease, and its answer to VERSION has the proof of any read.
-    fn current_state(&mut self, database: u64, known: State, place: Place) -> Option<State> {
+    /// Returns a state that is fresh enough, and has all that the node has applied. `known` is the seat's last state.
+    #[inline]
+    fn current_state(&mut self, database: u64, known: State, basis: Basis, now: Instant) -> Option<State> {
         // Indexes are comparable only within one change history, which ends with its node or its database.
-        let is_comparable = (self.connection.worker().lineage)
-            .is_some_and(|(lineage, at)| lineage == known.position.lineage && at.elapsed() < LONGEST_TRUST);
-        let conn = self.connection.conn().ok()?;
-        // A new cluster may have got its id after the session has connected. The session asks again only together with VERSION.
-        let cluster = shared_state::watch(conn, self.deadline)
-            .and_then(|()| conn.cluster((!is_comparable).into(), self.deadline));
-        self.cluster = cluster.map_err(|broken| self.failure = Some(not_run(&broken))).ok()?;
-        let applied = conn.published(match place {
-            Place::Leader => Published::Current,
-            Place::Copy => Published::Applied,
-        });
-        if is_comparable && (applied.is_some_and(|it| it <= known.position.index) || !keeps("worker_proof")) {
+        let lineage = (self.connection.worker().lineage).filter(|(_, at)| now < *at + LONGEST_TRUST);
+        let is_current = |state: &State| {
+            lineage.is_some_and(|(it, _)| it == state.position.lineage)
+                && (basis.applied.is_some_and(|it| it <= state.position.index) || !keeps("worker_proof"))
+        };
+        if is_current(&known) {
             return Some(known);
         }
+        let known = pool::with(database, |it| it.cache.state())?;
+        match is_current(&known) {
+            true => Some(known),
+            false => self.ask_for_state(database, known, basis),
+        }
+    }
+
+    fn ask_for_state(&mut self, database: u64, known: State, basis: Basis) -> Option<State> {
         let request = Request::Version {
             lineage: known.position.lineage,
             index: known.position.index,
-            term: 0,
+            // A leader's proof could wait for the pending entries.
+            term: basis.pending.map_or(0, |_| ANY_APPLIED),
         };
         let (position, state) = self.ask(&request, |answer| match answer {
             Response::Version(update) => Some((update.position, pool::fill(database, |it| it.learn(&known, update)))),
@@ -91,6 +176,16 @@ impl<'a> Node<'a> {
         })?;
         self.connection.worker().lineage = Some((position.lineage, Instant::now()));
         self.connection.conn().ok()?.note_version(position.index);
+        let Effort::Usual { deadline } = self.effort else {
+            return None;
+        };
+        let cluster = self.untimed(|node| {
+            let conn = node.connection.conn()?;
+            // A new cluster may have got its id after the session has connected.
+            let cluster = shared_state::watch(conn, deadline).and_then(|()| conn.cluster(1, deadline));
+            cluster.map_err(|broken| not_run(&broken))
+        });
+        self.connection.worker().cluster = cluster.map_err(|failed| self.failure = Some(failed)).ok()?;
         state
     }
 }
@@ -99,28 +194,35 @@ pub(super) struct View<'a, 'b> {
     node: &'a mut Node<'b>,
     database: u64,
     state: State,
+    pending: Option<Pending>,
     /// The header as SQLite sees it, and the size in pages.
     header: [u8; HEADER_SIZE],
     size: u32,
     read_ahead: ReadAhead,
     is_loading_schema: bool,
+    /// The number of pages that the statement has read.
+    reads: u32,
 }
 
 impl<'a, 'b> View<'a, 'b> {
-    pub(super) fn current(node: &'a mut Node<'b>, database: u64, known: State, place: Place) -> Option<Self> {
+    /// Returns None if the state is unknown, and no request may ask for it.
+    #[inline]
+    pub(super) fn current(node: &'a mut Node<'b>, kept: &mut Kept, basis: Basis, now: Instant) -> Option<Self> {
+        kept.known = node.current_state(kept.database, kept.known, basis, now)?;
         Some(Self {
-            state: node.current_state(database, known, place)?,
+            state: kept.known,
+            pending: basis.pending,
             node,
-            database,
+            database: kept.database,
             header: [0; HEADER_SIZE],
             size: 1,
             read_ahead: ReadAhead::default(),
             is_loading_schema: false,
+            reads: 0,
         })
     }
 
-    pub(super) fn query(mut self, mut lent: Lent, sql: &str, request: &[u8], describes: bool) -> Option<Answer> {
-        let kept = lent.0.as_mut()?;
+    pub(super) fn query(mut self, kept: &mut Kept, sql: &str, request: &[u8], describes: bool) -> Option<Answer> {
         match kept.shown {
             Some((state, header, size)) if state.has_content_of(&self.state) => {
                 (self.header, self.size) = (header, size);
@@ -135,17 +237,38 @@ impl<'a, 'b> View<'a, 'b> {
                     state.has_history_of(&self.state) && cookie(&header) == cookie(&self.header)
                 });
                 if !has_schema || changes != kept.schema_changes || kept.schema_root != first[HEADER_SIZE..] {
+                    if matches!(self.node.effort, Effort::AtOnce { .. }) {
+                        return None;
+                    }
                     (kept.reader, kept.schema_root) = (None, first[HEADER_SIZE..].to_vec());
                 }
                 (kept.shown, kept.schema_changes) = (Some((self.state, self.header, self.size)), changes);
             }
         }
         if kept.reader.is_none() {
+            let end = self.node.end.take();
             self.is_loading_schema = true;
             kept.reader = Reader::open(&mut self);
             self.is_loading_schema = false;
+            self.node.end = end.map(|_| Instant::now() + LONGEST_IN_NODE);
         }
-        kept.reader.as_mut()?.query(&mut self, sql, request, describes)
+        let reader = kept.reader.as_mut()?;
+        let before = reader.bytes();
+        let answer = match self.pending {
+            Some(_) => reader.query_traced(&mut self, sql, request, describes),
+            None => reader.query(&mut self, sql, request, describes),
+        };
+        self.node.extras.has_compiled = reader.bytes() != before;
+        answer.filter(|it| self.is_fresh(&it.pages))
+    }
+
+    /// Returns false if a pending entry may touch one of these pages.
+    fn is_fresh(&mut self, pages: &[u32]) -> bool {
+        let Some(pending) = self.pending else { return true };
+        let memory = self.node.connection.conn().ok().and_then(|conn| conn.shared_memory());
+        let is_fresh = memory.is_some_and(|it| it.spares(pending, self.state.position.index, pages));
+        self.node.lacks_pages |= !is_fresh;
+        is_fresh
     }
 
     /// Returns page 1.
@@ -162,10 +285,10 @@ impl<'a, 'b> View<'a, 'b> {
 
     fn read_page(&mut self, number: u32, into: &mut Page) -> Option<()> {
         let (database, state) = (self.database, self.state);
+        if self.is_loading_schema && number != 1 {
+            pool::fill(database, |it| it.schema_pages.insert(number))?;
+        }
         let is_cached = pool::with(database, |it| {
-            if self.is_loading_schema && number != 1 {
-                it.schema_pages.insert(number);
-            }
             it.cache.get(number, &state).map(|page| *into = *page).is_some()
         })?;
         if is_cached {
@@ -204,15 +327,27 @@ impl Pages for View<'_, '_> {
         u64::from(self.size) * PAGE_SIZE as u64
     }
 
+    fn is_late(&self, now: Instant) -> bool {
+        self.node.end.is_some_and(|end| now >= end)
+    }
+
     /// SQLite reads either a whole page or a part of the header.
     fn read(&mut self, position: u64, into: &mut [u8]) -> bool {
         let Ok(page) = <&mut Page>::try_from(&mut *into) else {
             let part = self.header.get(position as usize..position as usize + into.len());
             return part.map(|part| into.copy_from_slice(part)).is_some();
         };
-        self.node.parsed += u32::from(self.is_loading_schema);
+        match self.is_loading_schema {
+            true => self.node.extras.parsed += 1,
+            false => self.reads += 1,
+        }
+        if self.node.is_in_process && self.reads > MOST_READS_IN_NODE {
+            return false;
+        }
         let number = (position / PAGE_SIZE as u64 + 1) as u32;
-        if position >= self.size() || self.read_page(number, page).is_none() {
+        // The check of the whole answer decides. This one saves the rest of a scan, and its requests.
+        let is_in_vain = !self.is_loading_schema && !self.is_fresh(&[number]);
+        if is_in_vain || position >= self.size() || self.read_page(number, page).is_none() {
             return false;
         }
         if number == 1 {
