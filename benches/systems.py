@@ -72,6 +72,8 @@ class System:
     """`hosts` run the clients. The first is the leader's, and the last a follower's."""
 
     dialect = schemas.SQLITE
+    data_files: str
+    """The pattern of the files with the pages, on each disk."""
     hosts: list[Process]
 
     def __init__(self, stack: ExitStack, parent: Path, disks: int) -> None:
@@ -105,6 +107,15 @@ class System:
         for disk in self.disks:
             run("sync", "--file-system", disk)
             run("fstrim", disk)
+
+    def set_kernel_cache(self, has_files: bool) -> None:
+        """Some machines drop files that were not used for a minute, which would hit the systems by chance."""
+        for path in (path for disk in self.disks for path in disk.glob(self.data_files)):
+            with suppress(FileNotFoundError), path.open("rb") as file:
+                if not has_files:
+                    os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+                while has_files and file.read(1 << 20):
+                    pass
 
     def server_processes(self) -> Sequence[int]:
         return ()
@@ -142,6 +153,8 @@ class System:
 
 
 class Sqlite(System):
+    data_files = "app.db"
+
     def __init__(self, stack: ExitStack, parent: Path, program: Path) -> None:
         super().__init__(stack, parent, 1)
         self.hosts = [self.spawn(program, "sqlite", self.disks[0] / "app.db")]
@@ -153,6 +166,8 @@ class Sqlite(System):
 
 
 class Library(System):
+    data_files = "data/pages"
+
     def __init__(self, stack: ExitStack, parent: Path, program: Path, mode: str) -> None:
         super().__init__(stack, parent, 3)
         members = {f"{ADDRESS}:{free_port()}": disk / "data" for disk in self.disks}
@@ -171,11 +186,6 @@ class Library(System):
             host.wait()
         self.start()
 
-    def drop_kernel_cache(self) -> None:
-        for path in (path for disk in self.disks for path in disk.glob("data/pages")):
-            with path.open() as file:
-                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
-
     def metric(self, name: str) -> list[int]:
         return [ask(host, f"metric {name}") for host in self.hosts]
 
@@ -192,6 +202,7 @@ class Postgres(System):
     """A primary that waits for one of two replicas. Clients on its host use the Unix socket."""
 
     dialect = schemas.POSTGRESQL
+    data_files = "data/base/*/*"
 
     def __init__(self, stack: ExitStack, parent: Path, program: Path) -> None:
         super().__init__(stack, parent, 3)

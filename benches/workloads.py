@@ -24,7 +24,7 @@ from support import LIBRARY  # systems has made it importable
 
 MODES = {"memory": "memory mode", "file": "plain log"}
 SYSTEMS = {"open": "library", **MODES, "packed": "packed log", "sqlite": "SQLite", "postgres": "PostgreSQL"}
-TARGET_MEGABYTES = 30
+TARGET_MEGABYTES, LARGE_MEGABYTES = 30, 300
 MAX_ROUNDS = 2000
 # PostgreSQL checkpoints every five minutes, which at ten writes a second is after this many.
 WRITES_BETWEEN_CHECKPOINTS = 3000
@@ -67,6 +67,8 @@ class Case(NamedTuple):
     workload: str
     megabytes: int
     clients: str
+    is_cached: bool = True
+    """Whether the kernel's cache has the files at the start of each turn."""
 
 
 Results = dict[Case, dict[str, Counters]]
@@ -81,9 +83,9 @@ class Measurement:
         self.system, self.rounds = system, int(given.rounds)
         self.sums_turns = workload.spans_snapshots and case.clients == "L1" and not given.quick
         self.turns: list[Counters] = []
-        self.cold = system if workload.is_cold and isinstance(system, Library) else None
-        if self.cold:
-            self.cold.restart()
+        self.is_cached = case.is_cached and not workload.is_cold
+        if workload.is_cold and isinstance(system, Library):
+            system.restart()
         # Most pages stay cold if only a tenth of the records is used.
         self.command = f"run {given.seconds} {records // 10 // self.rounds if workload.is_cold else sys.maxsize}"
         self.is_steady = bool(given.steady)
@@ -98,8 +100,7 @@ class Measurement:
         system.prepare()
 
     def take_turn(self) -> None:
-        if self.cold:
-            self.cold.drop_kernel_cache()
+        self.system.set_kernel_cache(self.is_cached)
         before = self.system.counters()
         done = ask(self.host, self.command)
         self.latencies += done.pop("latencies", [])
@@ -158,6 +159,13 @@ def start(stack: ExitStack, folder: Path, programs: dict[str, Path], kinds: list
             yield from ((SYSTEMS[kind] + build, Library(stack, folder, program, kind)) for build, program in programs.items())
 
 
+def cases(name: str, megabytes: int, given: argparse.Namespace) -> Iterator[Case]:
+    for clients in given.clients or WORKLOADS[name].clients:
+        yield Case(name, megabytes, clients)
+        if given.cold and not WORKLOADS[name].is_cold:
+            yield Case(name, megabytes, clients, is_cached=False)
+
+
 def measure_all(builds: Path, folder: Path, given: argparse.Namespace) -> Results:
     libraries = {"": given.library, ", earlier": given.earlier}
     programs = {build: build_host(library, builds) for build, library in libraries.items() if library}
@@ -168,7 +176,7 @@ def measure_all(builds: Path, folder: Path, given: argparse.Namespace) -> Result
                 systems = dict(start(stack, folder, programs, given.systems))
                 for system in systems.values():
                     system.load(schema, schema.records_in_a_megabyte * megabytes)
-                for case in (Case(name, megabytes, it) for name in names for it in given.clients or WORKLOADS[name].clients):
+                for case in (case for name in names for case in cases(name, megabytes, given)):
                     results[case] = measure(systems, case, given)
                     print(*case, {name: f"{number(it['time'])} us" for name, it in results[case].items()}, file=sys.stderr)
                 if wrong := [name for name, system in systems.items() if ask(system.hosts[0], f"value {schema.violations}")]:
@@ -184,7 +192,7 @@ def describe(clients: str) -> str:
 def report(results: Results, is_steady: bool) -> None:
     for clients, (figure, title) in itertools.product(dict.fromkeys(it.clients for it in results), TITLES.items()):
         rows = {
-            f"{WORKLOADS[case.workload].title}, {case.megabytes} MB": cells
+            f"{WORKLOADS[case.workload].title}, {case.megabytes} MB{'' if case.is_cached else ', cold'}": cells
             for case, systems in results.items()
             if case.clients == clients and (cells := {name: number(it[figure]) for name, it in systems.items() if figure in it})
         }
@@ -194,7 +202,7 @@ def report(results: Results, is_steady: bool) -> None:
 def steady_targets(results: Results) -> Iterator[Figure]:
     for case, systems in results.items():
         packed, plain = systems.get(SYSTEMS["packed"]), systems.get(SYSTEMS["file"])
-        if packed and case.megabytes == TARGET_MEGABYTES and case.workload in PACKED_KILOBYTES:
+        if packed and case.is_cached and case.megabytes == TARGET_MEGABYTES and case.workload in PACKED_KILOBYTES:
             name = f"{WORKLOADS[case.workload].title}, packed log"
             yield Figure(f"{name}: KB for a write", packed["bytes"], "<=", PACKED_KILOBYTES[case.workload])
             if plain:
@@ -203,8 +211,12 @@ def steady_targets(results: Results) -> Iterator[Figure]:
 
 
 def targets(results: Results) -> Iterator[Figure]:
+    small, large = (results.get(Case("kubernetes", it, "F16"), {}) for it in (TARGET_MEGABYTES, LARGE_MEGABYTES))
+    for mode in (it for it in (SYSTEMS["open"], SYSTEMS["file"]) if it in small and it in large):
+        name = f"Kubernetes, {describe('F16')}, {mode}: rate with {LARGE_MEGABYTES} MB / with {TARGET_MEGABYTES} MB"
+        yield Figure(name, large[mode]["rate"] / small[mode]["rate"], ">=", 0.75)
     for (case, systems), mode in itertools.product(results.items(), MODES.values()):
-        if case.megabytes != TARGET_MEGABYTES or mode not in systems:
+        if case.megabytes != TARGET_MEGABYTES or not case.is_cached or mode not in systems:
             continue
         name, ours = f"{WORKLOADS[case.workload].title}, {describe(case.clients)}, {mode}", systems[mode]
         share = {"ycsb-b": 0.5, "tpcb": 0.65}.get(case.workload)
@@ -220,12 +232,15 @@ def targets(results: Results) -> Iterator[Figure]:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--workloads", nargs="+", choices=WORKLOADS)
-    parser.add_argument("--megabytes", nargs="+", type=int, default=[TARGET_MEGABYTES, 300])
+    parser.add_argument("--megabytes", nargs="+", type=int, default=[TARGET_MEGABYTES, LARGE_MEGABYTES])
     parser.add_argument("--systems", nargs="+", choices=SYSTEMS, help="open is the library with the defaults of `open`")
     parser.add_argument("--clients", nargs="+", help="L1 is one client on the leader's host, and F16 are 16 on a follower's")
     parser.add_argument("--rounds", type=int, default=5, help="the least number of turns")
     parser.add_argument("--seconds", type=float, default=0.2, help="for each turn")
     parser.add_argument("--quick", action="store_true", help="do not wait for snapshots, and so leave out their cost")
+    parser.add_argument(
+        "--cold", action="store_true", help="add rows whose files the kernel drops from its cache before each turn"
+    )
     parser.add_argument("--steady", type=int, metavar="RATE", help="one client's writes a second, from checkpoint to checkpoint")
     parser.add_argument("--library", type=Path, default=LIBRARY)
     parser.add_argument("--earlier", type=Path, metavar="LIBRARY", help="another build, for columns of its own")
