@@ -5,8 +5,10 @@
 //! | --- | --- |
 //! | `mod` | the queue, with its pending requests and their results |
 //! | `work` | the kinds of requests, and their cancellation |
+//! | `at_once` | the time that short reads may take in the calls that submit them |
 //! | `pool` | the thread pool that all queues of the process share |
 
+mod at_once;
 mod pool;
 mod work;
 
@@ -20,11 +22,13 @@ use std::time::Instant;
 use parking_lot::{Condvar, Mutex};
 
 use crate::client::Changed;
-use crate::db::{SharedSession, Subscription, Ticket};
+use crate::db::{BoundStatement, ResultRows, SharedSession, Subscription, Ticket};
 use crate::error::{Error, Kind, Result};
 use crate::fork::PerProcess;
 use crate::limits;
 use crate::memory;
+use crate::metrics::Count;
+use crate::queue::at_once::Budget;
 use crate::queue::pool::{Pool, Task};
 use crate::queue::work::Cancellation;
 use crate::sys::EventFd;
@@ -71,6 +75,7 @@ struct State {
     reserved: usize,
     pending: HashMap<u64, Pending>,
     done: VecDeque<(Completion, Unpolled)>,
+    budget: Budget,
 }
 
 /// A request that has not ended yet.
@@ -79,6 +84,8 @@ struct Pending {
     closes: bool,
     by: Completer,
     unpolled: Unpolled,
+    /// Is dropped under the queue's lock, so that whoever polls the result finds the request finished.
+    _unfinished: Option<Unfinished>,
 }
 
 /// Holds a request's ticket until the result is polled. Dropping this value records that later requests are submitted with
@@ -91,6 +98,22 @@ impl Drop for Unpolled {
         if let Some(ticket) = &self.0 {
             ticket.note_polled(IDS.load(Ordering::SeqCst));
         }
+    }
+}
+
+/// Counts a request among its session's unfinished ones, until it is dropped.
+struct Unfinished(Arc<SharedSession>);
+
+impl Unfinished {
+    fn of(session: &Arc<SharedSession>) -> Self {
+        session.unseen.note_submitted();
+        Self(Arc::clone(session))
+    }
+}
+
+impl Drop for Unfinished {
+    fn drop(&mut self) {
+        self.0.unseen.note_finished();
     }
 }
 
@@ -180,6 +203,7 @@ impl Queue {
     /// Removes and returns up to `most` results, oldest first.
     pub(crate) fn poll(&self, most: usize) -> Vec<Completion> {
         let mut state = self.0.state.lock();
+        state.budget.note_poll();
         let mut count = most.min(state.done.len());
         let mut taken = Vec::new();
         if taken.try_reserve_exact(count).is_err() {
@@ -265,6 +289,15 @@ impl State {
 }
 
 impl QueueState {
+    /// Returns the rows of a SELECT, if its session can answer it on this thread within the budget.
+    fn attempt(&self, bound: &BoundStatement) -> Option<ResultRows> {
+        let sql = bound.short_select().filter(|sql| self.state.lock().budget.allow(sql))?;
+        let began = Instant::now();
+        let rows = bound.query_at_once(began + at_once::LONGEST);
+        self.state.lock().budget.settle(sql, began.elapsed(), rows.is_some());
+        rows.inspect(|rows| rows.session().metrics().add(Count::ImmediateReads, 1))
+    }
+
     /// Stores the result of a request that has ended.
     fn complete(&self, state: &mut State, id: u64, outcome: Result<Outcome>) {
         let Some(pending) = self.forget(state, id) else {
@@ -295,9 +328,19 @@ impl QueueState {
 impl Place {
     /// Submits a request into this reserved slot. Its result will carry `token`, by which the caller identifies it.
     pub(crate) fn submit(mut self, token: u64, work: Work) -> Result<()> {
+        let answered = (self.0.as_ref()).and_then(|queue| work.try_at_once(|bound| queue.attempt(bound)));
         let Some(queue) = self.0.take() else {
             return Err(closed());
         };
+        if let Some(outcome) = answered {
+            let mut state = queue.state.lock();
+            state.reserved -= 1;
+            if state.closed {
+                return Err(closed());
+            }
+            queue.put(&mut state, token, Ok(outcome), Unpolled::default());
+            return Ok(());
+        }
         let id = IDS.fetch_add(1, Ordering::SeqCst);
         let request = Request {
             id,
@@ -330,7 +373,16 @@ impl Place {
 impl Place {
     /// Submits a request that completes when the version (change counter) of the session's database exceeds `since`. The request
     /// occupies no thread.
-    pub(crate) fn await_change(mut self, token: u64, session: &SharedSession, since: u64) -> Result<()> {
+    pub(crate) fn await_change(self, token: u64, session: &SharedSession, since: u64) -> Result<()> {
+        self.await_notice(token, |notice| session.on_change(since, notice))
+    }
+
+    /// Submits a request that completes when the callback runs which `subscribe` creates and registers.
+    pub(crate) fn await_notice(
+        mut self,
+        token: u64,
+        subscribe: impl FnOnce(&dyn Fn() -> Changed) -> Result<std::result::Result<u64, Subscription>>,
+    ) -> Result<()> {
         let Some(queue) = self.0.take() else {
             return Err(closed());
         };
@@ -348,7 +400,7 @@ impl Place {
         if state.closed {
             return Err(closed());
         }
-        match session.on_change(since, notice)? {
+        match subscribe(&notice)? {
             Ok(version) => queue.put(&mut state, token, Ok(Outcome::Version(version)), Unpolled::default()),
             Err(subscription) => {
                 let by = Completer::Change(subscription);
@@ -360,6 +412,7 @@ impl Place {
                         closes,
                         by,
                         unpolled,
+                        _unfinished: None,
                     },
                 );
             }
@@ -396,6 +449,7 @@ impl Request {
             closes: self.work.closes(),
             unpolled: Unpolled(self.cancellation.ticket.clone()),
             by: Completer::Thread(Arc::clone(&self.cancellation)),
+            _unfinished: self.work.session().map(Unfinished::of),
         }
     }
 }

@@ -85,6 +85,20 @@ impl Work {
         Some(Ticket::new(id, begins))
     }
 
+    /// Returns the outcome if the request is one query that no other must precede, and `attempt` has its rows. After None, `run`
+    /// makes the whole call, and so reports every error.
+    pub(super) fn try_at_once(&self, attempt: impl FnOnce(&BoundStatement) -> Option<ResultRows>) -> Option<Outcome> {
+        self.session().filter(|it| !it.is_engaged() && it.unseen.is_settled())?;
+        match self {
+            Self::Query(bound) => attempt(bound).map(loaded),
+            Self::Select(session, sql) => attempt(&BoundStatement::of_short_text(session, sql)?).map(loaded),
+            Self::Request(session, how, request) => {
+                session.request_at_once(*how, request, attempt).map(Outcome::Answer)
+            }
+            _ => None,
+        }
+    }
+
     pub(super) fn run(self, cancellation: &Cancellation) -> Result<Outcome> {
         let session = self.session().cloned();
         let mut failed = None;

@@ -7,7 +7,7 @@ use dqlitepy_session_rules::policy::Tries;
 
 use crate::client::WakeSlot;
 use crate::db::handles::batch::{Batch, Set};
-use crate::db::handles::rows::{ResultRows, start};
+use crate::db::handles::rows::{ResultRows, start, try_at_once};
 use crate::db::handles::session::SharedSession;
 use crate::db::session::bulk::{self, Sets};
 use crate::db::session::connection::statements::numbers;
@@ -25,6 +25,9 @@ use crate::wire::{Params, Value};
 const SAVEPOINT: &str = "SAVEPOINT dqlitepy_batch";
 const RELEASE: &str = "RELEASE dqlitepy_batch";
 const ROLLBACK_TO: &str = "ROLLBACK TO dqlitepy_batch";
+
+/// The most bytes of a text or a request that may run on an event loop. Parsing them cannot be interrupted.
+pub(super) const SHORT: usize = 8 << 10;
 
 pub(crate) struct BoundStatement {
     session: Arc<SharedSession>,
@@ -75,6 +78,13 @@ impl BoundStatement {
         Ok(Self::new(Arc::clone(session), sql, sets, None))
     }
 
+    /// Returns the only statement of a short text, without values.
+    pub(crate) fn of_short_text(session: &Arc<SharedSession>, text: &str) -> Option<Self> {
+        let mut all = statements(Some(text).filter(|it| it.len() <= SHORT)?);
+        let sql = OwnedStatement::new(&all.next().filter(|_| all.next().is_none())?).ok()?;
+        Some(Self::new(Arc::clone(session), Arc::new(sql), Vec::new(), None))
+    }
+
     pub(crate) fn session(&self) -> &Arc<SharedSession> {
         &self.session
     }
@@ -89,6 +99,17 @@ impl BoundStatement {
 
     pub(crate) fn query(&self) -> Result<ResultRows> {
         query(&self.session, &self.sql, self.first(), self.begin)
+    }
+
+    /// Returns the text if `query_at_once` may answer it.
+    pub(crate) fn short_select(&self) -> Option<&str> {
+        Some(self.sql.text()).filter(|it| self.sql.get().spare && self.begin.is_none() && it.len() <= SHORT)
+    }
+
+    /// Like `query`, for a `short_select`. It waits for nothing, and returns None instead of any error, or at `until`.
+    pub(crate) fn query_at_once(&self, until: Instant) -> Option<ResultRows> {
+        check_total(self.first(), self.sql.text()).ok()?;
+        try_at_once(&self.session, &self.sql, &as_values(self.first()).ok()?, until)
     }
 
     /// Runs the statement once per parameter set, atomically. Returns the total number of changed rows.

@@ -11,7 +11,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::db::handles::feed::Feed;
 use crate::db::handles::session::SharedSession;
-use crate::db::session::connection::rows::LATE;
+use crate::db::session::connection::rows::{LATE, Receiver};
 use crate::db::session::failure::{self, Failed, may_change};
 use crate::db::session::part::Part;
 use crate::db::session::{Changes, Keep};
@@ -128,6 +128,26 @@ pub(crate) fn start(
         loaded: AtomicBool::new(false),
         changes: None,
         later: Mutex::default(),
+    })
+}
+
+/// Returns the whole result of a SELECT, if the session can get it by `until` without waiting. None leaves the session unchanged.
+pub(super) fn try_at_once(
+    session: &Arc<SharedSession>,
+    sql: &Arc<OwnedStatement>,
+    values: &[Value<'_>],
+    until: Instant,
+) -> Option<ResultRows> {
+    let mut part = Part::empty();
+    let is_answered = session.first_parts.level(sql.text()) == 0
+        && session.try_call(|core| {
+            let mut receiver = Receiver::part(&mut part, core.settings.max_result);
+            core.try_at_once(&sql.get(), Params::new(values), &mut receiver, until)
+        });
+    is_answered.then(|| {
+        let mut rows = ResultRows::empty(Arc::clone(session), Some(Arc::clone(sql)));
+        rows.stream.get_mut().part = part;
+        rows
     })
 }
 

@@ -3,7 +3,7 @@
 //! A request is *blind* if it was submitted before the caller polled such a failure. It commits nothing, until a ROLLBACK has run.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::SeqCst};
 use std::time::Instant;
 
 use parking_lot::Mutex;
@@ -44,9 +44,24 @@ pub(crate) struct Unseen {
     /// transaction.
     cancelled: Mutex<Vec<Arc<Ticket>>>,
     is_blind: AtomicBool,
+    /// The number of the session's requests that wait or run, on all queues.
+    unfinished: AtomicUsize,
 }
 
 impl Unseen {
+    pub(crate) fn note_submitted(&self) {
+        self.unfinished.fetch_add(1, SeqCst);
+    }
+
+    pub(crate) fn note_finished(&self) {
+        self.unfinished.fetch_sub(1, SeqCst);
+    }
+
+    /// Returns true if a new request would neither wait for an earlier one, nor be blind.
+    pub(crate) fn is_settled(&self) -> bool {
+        self.unfinished.load(SeqCst) == 0 && self.failed.lock().is_empty() && self.cancelled.lock().is_empty()
+    }
+
     pub(crate) fn note_cancelled(&self, ticket: &Arc<Ticket>) {
         self.cancelled.lock().push(Arc::clone(ticket));
     }

@@ -48,6 +48,7 @@ pub enum Count {
     BoundedReads,
     RedirectedReads,
     DetouredReads,
+    ImmediateReads,
     ResolvedWrites,
     RepeatedWrites,
     UnknownWrites,
@@ -59,7 +60,7 @@ pub enum Count {
     RepeatedWorkerReads,
 }
 
-const COUNTS: [(&str, &str); 20] = [
+const COUNTS: [(&str, &str); 21] = [
     (
         "retries_total",
         "Statements that were sent again because they had not run.",
@@ -88,6 +89,10 @@ const COUNTS: [(&str, &str); 20] = [
     (
         "detoured_reads_total",
         "Reads that went to the leader because waiting for pending commits would have taken longer.",
+    ),
+    (
+        "immediate_reads_total",
+        "Queued reads that were answered in the call that submitted them.",
     ),
     (
         "resolved_writes_total",

@@ -90,6 +90,40 @@ impl SharedSession {
         }
     }
 
+    /// Answers a short request for the rows of one statement, if `attempt` has them all.
+    pub(crate) fn request_at_once(
+        self: &Arc<Self>,
+        how: Manner,
+        request: &[u8],
+        attempt: impl FnOnce(&BoundStatement) -> Option<ResultRows>,
+    ) -> Option<Answer> {
+        if how.action != Action::Run || how.rows == Wanted::None || request.len() > bound_statement::SHORT {
+            return None;
+        }
+        let (entries, mut all) = (entries(request).ok()?, Vec::new());
+        let [entry] = &entries[..] else { return None };
+        self.bind(how, entry, false, &mut all).ok()?;
+        let [bound] = &all[..] else { return None };
+        let rows = attempt(bound)?.with_changes(Some(Changes::default()));
+        Some(rows.pack_arrived().ok()?.0.into())
+    }
+
+    /// Returns the only statement of a request, with its values.
+    pub(crate) fn bind_only(self: &Arc<Self>, request: &[u8]) -> Result<BoundStatement> {
+        let how = Manner {
+            action: Action::Run,
+            rows: Wanted::All,
+            is_script: false,
+            is_shared: false,
+        };
+        let mut all = Vec::new();
+        if let [entry] = &entries(request)?[..] {
+            self.bind(how, entry, false, &mut all)?;
+        }
+        all.pop()
+            .ok_or_else(|| Error::invalid("this request needs exactly one entry, with one statement"))
+    }
+
     fn run_entry(self: &Arc<Self>, how: Manner, entry: &Entry<'_>) -> Result<Answer> {
         let mut all = Vec::new();
         self.bind(how, entry, self.in_transaction()?, &mut all)?;

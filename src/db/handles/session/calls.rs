@@ -66,6 +66,29 @@ impl SharedSession {
         self.check_open()?;
         self.prepare_for_spares(&mut core);
         self.wake.enter()?;
+        self.pass_settings(&mut core);
+        let done = body(&mut core, deadline);
+        self.leave(&mut core);
+        done
+    }
+
+    /// Runs `read`, which must not wait, unless the session is busy. No interrupt reaches it.
+    pub(in crate::db) fn try_call(&self, read: impl FnOnce(&mut Session) -> bool) -> bool {
+        let Some((_owner, mut core)) = self.owner.try_lock().zip(self.core.try_lock()) else {
+            return false;
+        };
+        if self.is_streaming() || self.is_closed() || core.refusal_if_unused.is_some() {
+            return false;
+        }
+        self.prepare_for_spares(&mut core);
+        self.pass_settings(&mut core);
+        let done = read(&mut core);
+        self.update_template(&core);
+        done
+    }
+
+    #[inline]
+    fn pass_settings(&self, core: &mut Session) {
         // A new busy timeout is applied only once, because PRAGMA busy_timeout may replace it later.
         match self.busy_ms.swap(BUSY_IS_SET, Ordering::Relaxed) {
             BUSY_IS_SET => {}
@@ -75,9 +98,6 @@ impl SharedSession {
         core.settings.foreign_keys.mode = *self.foreign_keys.lock();
         core.settings.max_result = self.max_result();
         core.settings.cached_statements = limits::CACHED_STATEMENTS + self.statements.load(Ordering::Relaxed);
-        let done = body(&mut core, deadline);
-        self.leave(&mut core);
-        done
     }
 
     /// Keeps the calls of other threads out, after waiting for earlier ones until the deadline.
