@@ -448,10 +448,9 @@ pub extern "C" fn dqlitepy_session_set_read_mode(session: dqlitepy_handle, mode:
 /// The node of this process reports a change once it has applied it. From then on, reads in every read mode see the change. Other
 /// threads can use the session while this call waits.
 ///
-/// Some sessions poll the leader for the version every 50 ms instead. A session does so if it has no node in this process, or if
-/// its node is a spare (holds no data) or was removed from the cluster. Such a session may return higher versions than sessions
-/// on the members do. Its first call may return although the database has not changed. So may its first call after a change of
-/// leader.
+/// If a session has no node of its own, or one that is shared, is a spare or was removed, the leader tells it of each change. Only a
+/// leader of version 0.10 is polled, every 50 ms. The session's first call with each such leader may then return although the database
+/// has not changed, and its versions may be higher than those of the members.
 ///
 /// @param session the session
 /// @param since the version that the caller knows; 0 returns at once unless the database was never written to

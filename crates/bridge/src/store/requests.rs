@@ -111,6 +111,27 @@ extern "C" fn glue_store_describe(
     })
 }
 
+/// Writes the end of the answer to CHANGES into GLUE_LARGEST_VERSION bytes, and returns its size. `since` is NULL if the client wants
+/// no pages.
+#[unsafe(no_mangle)]
+extern "C" fn glue_store_list_changes(
+    storage: &Storage,
+    name: Text,
+    since: Option<&RawVersion>,
+    room: &mut [u8; LARGEST_VERSION],
+) -> usize {
+    or_default(|| {
+        let since = since.map(|&RawVersion { lineage, index, .. }| Version { lineage, index });
+        storage.store.list_changes(name.bytes(), since, room)
+    })
+}
+
+/// The same for the answer to FOOTPRINT.
+#[unsafe(no_mangle)]
+extern "C" fn glue_file_list_footprint(file: &mut File, is_complete: bool, room: &mut [u8; LARGEST_VERSION]) -> usize {
+    or_default(|| file.connection.list_footprint(is_complete, room))
+}
+
 /// A static reason for refusing a FETCH of this version.
 #[unsafe(no_mangle)]
 extern "C" fn glue_store_why_forgotten(storage: &Storage, name: Text, version: &RawVersion) -> *const c_char {

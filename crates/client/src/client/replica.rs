@@ -35,6 +35,8 @@ pub struct Replica {
     state: Mutex<State>,
     /// Notified when an entry is applied while threads wait for one.
     moved: Condvar,
+    /// Notified when a caller begins to wait for a change, and when the node stops.
+    wanted: Condvar,
 }
 
 #[derive(Default)]
@@ -114,6 +116,7 @@ impl Replica {
         let mut state = self.state.lock();
         state.closed = true;
         let databases = std::mem::take(&mut state.databases);
+        self.wanted.notify_all();
         drop(state);
         drop(databases);
     }
@@ -125,7 +128,7 @@ impl Replica {
     }
 
     /// Records that, according to the leader, the database `name` may have changed at or before the log index `version`. Used on
-    /// nodes that poll the leader because they receive no Raft log.
+    /// nodes that ask the leader because they receive no Raft log.
     pub(super) fn changed_at_leader(&self, name: &str, version: u64) {
         let due = self.state.lock().change(name, version);
         call(due);
@@ -146,6 +149,17 @@ impl Replica {
         let state = self.state.lock();
         let awaited = state.databases.iter().filter(|(_, it)| !it.waiters.is_empty());
         awaited.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Waits until a caller awaits a change of the database `name`. Returns false at the deadline, and when the node stops.
+    pub(super) fn wait_for_waiter(&self, name: &str, deadline: Instant) -> bool {
+        let mut state = self.state.lock();
+        while state.databases.get(name).is_none_or(|it| it.waiters.is_empty()) {
+            if state.closed || self.wanted.wait_until(&mut state, deadline).timed_out() {
+                return false;
+            }
+        }
+        true
     }
 
     /// Returns the newest known version of a database: the Raft log index of its last change, or the index of the last installed
@@ -195,6 +209,7 @@ impl Replica {
         }
         let changed = changed();
         database.waiters.push(Waiter { ticket, since, changed });
+        self.wanted.notify_all();
         Ok(Change::Awaited(ticket))
     }
 

@@ -3,6 +3,7 @@
 
 mod deltas;
 mod fingerprint;
+mod footprint;
 mod pending;
 
 use std::cmp::{Ordering, Reverse};
@@ -21,6 +22,7 @@ use super::read_ahead::ReadAhead;
 use super::written::{self, Demand, Need, Transaction, Written};
 use crate::pages::{self, PAGE_SIZE, Page};
 use crate::variation::keeps;
+use footprint::Footprint;
 pub use pending::BaseState;
 
 const UNKNOWN_ORDER: Fault = Fault::Malformed("the order of SQLite's writes to the WAL");
@@ -57,6 +59,7 @@ pub struct Connection {
     /// The index and page number of the WAL frame whose header SQLite has written, until the frame's page follows.
     header: Option<(usize, u32)>,
     read_ahead: ReadAhead,
+    footprint: Footprint,
     /// Database pages that a client has sent directly, for example to restore a backup. They are committed as they are, without
     /// SQLite writing them.
     staged: Written,
@@ -103,6 +106,7 @@ impl Connection {
             committed_frames: 0,
             header: None,
             read_ahead: ReadAhead::default(),
+            footprint: Footprint::default(),
             staged: Written::default(),
             seal: None,
             committed: None,
@@ -162,7 +166,7 @@ impl Connection {
         self.has_write_lock
     }
 
-    /// Takes a snapshot of the database for reading. Returns true if SQLite's page cache is outdated.
+    /// Takes a snapshot of the database for reading. Returns true if SQLite has to drop its page cache.
     pub fn begin_read(&mut self) -> bool {
         if self.is_hidden {
             return false;
@@ -173,7 +177,7 @@ impl Connection {
         if is_outdated {
             self.first_page = None;
         }
-        is_outdated
+        self.footprint.begin() || is_outdated
     }
 
     /// Sets whether this connection sees an empty database instead of the real content. Call it only on a connection that has not
@@ -219,6 +223,7 @@ impl Connection {
     /// Reads a page from the connection's snapshot. If SQLite holds no read lock, there is no snapshot, and the page comes from
     /// an empty database. That suffices, because SQLite reads without a lock only to learn the page size.
     pub fn read(&mut self, number: u32, into: &mut Page, wait: Wait) -> Result<()> {
+        self.footprint.note(number);
         let (blocks, access) = (&self.store.blocks, Access::cached(wait));
         match &self.view {
             None => self.store.blank.read(blocks, number, into, access),

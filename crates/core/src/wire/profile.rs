@@ -37,6 +37,7 @@ const COMPATIBILITY: u64 = 1 << 37;
 /// Always set, because members and clients of 0.10 test it. [protocol 7.1]
 const STOPS_READS: u64 = 1 << 38;
 const WORKER_TERMS: u64 = 1 << 39;
+const REPORTS_CHANGES: u64 = 1 << 44;
 
 /// With this many bytes of a client's name, the longest profile fits into GLUE_PROFILE_SIZE.
 const LONGEST_NAME: usize = 39;
@@ -57,6 +58,21 @@ pub struct WorkerTerms {
     pub build: u64,
     /// The node logs statements that take so long. 0: none.
     pub slow_ms: u64,
+}
+
+/// Where a node's shared memory is. [protocol 5.10]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Location {
+    /// The id of the segment with the `SharedState`.
+    pub state: u64,
+    /// The random number that both segments must contain.
+    pub token: u64,
+    /// The user id of their creator.
+    pub user: u64,
+    /// The node's time in ms since boot, by which the caller checks that both processes have the same clock.
+    pub time: u64,
+    /// The id of the segment with the `PendingPages`. A node of 0.10 has none.
+    pub pending: Option<u64>,
 }
 
 /// A node's description of itself.
@@ -86,6 +102,8 @@ pub struct Profile {
     pub compatibility: Compatibility,
     /// None if the node has extensions, which may replace any function.
     pub worker_terms: Option<WorkerTerms>,
+    /// The node serves CHANGES and FOOTPRINT.
+    pub reports_changes: bool,
 }
 
 impl Profile {
@@ -131,19 +149,17 @@ impl Profile {
 
     /// Decodes the location of the shared memory segment in which a node publishes its applied log index. `body` is the response
     /// to `encode_location_request`. Returns None if the node has not sent a location.
-    ///
-    /// The first three values are the arguments for `Segment::open`: the segment's id, the random number that the segment must
-    /// contain, and the user id of the segment's creator. The fourth is the node's clock reading, in ms since boot.
-    pub fn decode_location(body: &[u8]) -> Result<Option<[u64; 4]>, Malformed> {
+    pub fn decode_location(body: &[u8]) -> Result<Option<Location>, Malformed> {
         let Some(mut from) = appendix(body)? else {
             return Ok(None);
         };
-        Ok(Some([
-            from.u64("segment")?,
-            from.u64("token")?,
-            from.u64("user")?,
-            from.u64("time")?,
-        ]))
+        Ok(Some(Location {
+            state: from.u64("segment")?,
+            token: from.u64("token")?,
+            user: from.u64("user")?,
+            time: from.u64("time")?,
+            pending: from.u64("second segment").ok(),
+        }))
     }
 
     /// Appends the encoded profile (the node's description of itself) to `out`, after the standard fields of a NODE response.
@@ -162,6 +178,7 @@ impl Profile {
             (true, FENCES | COMPATIBILITY | STOPS_READS),
             (self.node_id.is_some(), NODE_ID),
             (self.worker_terms.is_some(), WORKER_TERMS),
+            (self.reports_changes, REPORTS_CHANGES),
         ];
         put_u64(flags.iter().filter(|(set, _)| *set).map(|(_, bit)| bit).sum(), out);
         put_u64(self.certificate_expiry.unwrap_or(0), out);
@@ -207,6 +224,7 @@ impl Profile {
             is_unchecked: flags & UNCHECKED != 0,
             certificate_expiry: (flags & TLS != 0).then_some(expiry),
             accepts_plain: flags & PLAIN != 0,
+            reports_changes: flags & REPORTS_CHANGES != 0,
             leader_priority: match flags & (PREFERRED | URGENT) {
                 0 => LeaderPriority::Normal,
                 PREFERRED => LeaderPriority::Preferred,

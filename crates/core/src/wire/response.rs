@@ -35,6 +35,8 @@ mod kind {
     pub(super) const STORE: u8 = 224;
     pub(super) const METRICS: u8 = 225;
     pub(super) const STATEMENTS: u8 = 226;
+    pub(super) const CHANGES: u8 = 228;
+    pub(super) const FOOTPRINT: u8 = 229;
 }
 
 pub(super) const EMPTY: u8 = kind::EMPTY;
@@ -222,6 +224,35 @@ pub enum Response<'a> {
     Store(StoreReport),
     /// The node's metrics, in the requested format.
     Metrics(&'a [u8]),
+    Changes(Changes<'a>),
+    /// The numbers of the pages that the connection's transaction has read, little-endian. None if the node does not know them.
+    Footprint(Option<&'a [[u8; 8]]>),
+}
+
+/// The body of a CHANGES response. [protocol 5.18]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Changes<'a> {
+    /// A log index after which the database has not changed, up to `index`.
+    pub version: u64,
+    /// The leader's applied log index.
+    pub index: u64,
+    /// The id of the leader's record of changed pages, or 0.
+    pub lineage: u64,
+    /// A hash of page 1 without the size, the free list and the counters. 0: unknown.
+    pub first_page: u64,
+    /// As `Update::changed`.
+    pub pages: Option<&'a [[u8; 8]]>,
+}
+
+impl Changes<'_> {
+    /// The flag of the request that asks for `lineage`, `first_page` and `pages`.
+    pub const WANTS_PAGES: u64 = 1;
+}
+
+fn page_numbers<'a>(from: &mut Cursor<'a>) -> Result<Option<&'a [[u8; 8]]>, Malformed> {
+    let count = from.u64("number of pages")?;
+    let words = (count != UNKNOWN).then(|| from.bytes(count.saturating_mul(8), "page numbers"));
+    Ok(words.transpose()?.map(|words| words.as_chunks().0))
 }
 
 /// The body of a VERSION response: a database's latest log position, and the pages changed since the position that the client
@@ -338,6 +369,8 @@ impl<'a> Response<'a> {
             Self::Replica(_) => "REPLICA",
             Self::Store(_) => "STORE",
             Self::Metrics(_) => "METRICS",
+            Self::Changes(_) => "CHANGES",
+            Self::Footprint(_) => "FOOTPRINT",
         }
     }
 }
@@ -395,16 +428,27 @@ fn fixed<'a>(code: u8, from: &mut Cursor<'a>) -> Result<Response<'a>, Malformed>
         kind::WRITER => Response::Writer(writer(from)?),
         kind::OUTCOME => Response::Outcome(outcome(from)?),
         kind::VERSION => Response::Version(update(from)?),
+        kind::CHANGES => Response::Changes(Changes {
+            version: from.u64("version")?,
+            index: from.u64("applied index")?,
+            lineage: from.u64("lineage")?,
+            first_page: from.u64("hash of the first page")?,
+            pages: page_numbers(from)?,
+        }),
+        kind::FOOTPRINT => Response::Footprint(page_numbers(from)?),
         _ => return from.malformed("response type"),
     })
 }
 
 fn fingerprint(from: &mut Cursor<'_>) -> Result<Fingerprint, Malformed> {
+    let (checksum, index, changed) = (from.u64("checksum")?, from.u64("index")?, from.u64("last change")?);
+    let lock = from.u64("write lock")?;
     Ok(Fingerprint {
-        checksum: from.u64("checksum")?,
-        index: from.u64("index")?,
-        changed: from.u64("last change")?,
-        has_lock: from.u64("write lock")? != 0,
+        checksum,
+        index,
+        changed,
+        has_lock: lock != 0,
+        is_early: lock & 2 != 0,
     })
 }
 

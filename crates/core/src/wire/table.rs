@@ -218,6 +218,11 @@ requests! {
             flags: u64 as OptionalWord };
     215 SNAPSHOT_AT, schemas 0..=0 else 1005, served by leader, sent by client
         => SnapshotAt { lineage: u64 as Word, index: u64 as Word, at: u64 as Word };
+    217 CHANGES, schemas 0..=0 else 1005, served by leader, sent by client
+        => Changes { name: &'a [u8] as Database, lineage: u64 as Word, index: u64 as Word, wait_ms: u64 as Word,
+            flags: u64 as Word };
+    218 FOOTPRINT, schemas 0..=0 else 1005, served by any, sent by client
+        => Footprint { unused: u64 as Word };
     219 REPORT, schemas 0..=0 else 1005, served by any, sent by client
         => Report { lines: &'a [u8] as Blob };
     220 SESSIONS, schemas 0..=0 else 1005, served by any, sent by client

@@ -7,17 +7,17 @@ use super::SharedSession;
 use crate::client::{Change, Changed, ReadIndex};
 use crate::error::{Error, Kind, Result};
 
-/// A registered callback for the next change of a database.
-pub(crate) struct Subscription {
-    index: Arc<ReadIndex>,
-    database: String,
-    ticket: u64,
-}
+/// A registered callback, such as one for the next change of a database.
+pub(crate) struct Subscription(Box<dyn Fn() + Send + Sync>);
 
 impl Subscription {
+    pub(in crate::db::handles) fn new(end: impl Fn() + Send + Sync + 'static) -> Self {
+        Self(Box::new(end))
+    }
+
     /// Drops the callback without calling it.
     pub(crate) fn end(&self) {
-        self.index.replica().forget(&self.database, self.ticket);
+        self.0();
     }
 }
 
@@ -28,6 +28,7 @@ impl SharedSession {
         let index = self.changes()?;
         let deadline = self.deadline();
         let name = &self.database;
+        index.follow(name);
         self.wake
             .call(|call| match index.replica().wait_changed(name, since, call, deadline) {
                 // A node that is cut off, or was made a spare a moment ago, hears of no change either.
@@ -61,6 +62,7 @@ impl SharedSession {
         changed: impl FnOnce() -> Changed,
     ) -> Result<std::result::Result<u64, Subscription>> {
         let index = self.changes()?;
+        index.follow(&self.database);
         let changed = || -> Changed {
             let (changed, reads) = (changed(), self.remote.as_ref().map(|_| Arc::clone(&self.reads)));
             Box::new(move |version| {
@@ -73,11 +75,10 @@ impl SharedSession {
                 self.note_change();
                 Ok(Ok(version))
             }
-            Change::Awaited(ticket) => Ok(Err(Subscription {
-                index,
-                database: self.database.clone(),
-                ticket,
-            })),
+            Change::Awaited(ticket) => {
+                let name = self.database.clone();
+                Ok(Err(Subscription::new(move || index.replica().forget(&name, ticket))))
+            }
         }
     }
 

@@ -215,6 +215,7 @@ impl engine::Owner for EngineCallbacks {
             node_id: Some(self.me.id),
             compatibility: Compatibility::default(),
             worker_terms: self.worker_terms.get().copied(),
+            reports_changes: true,
             secret_ids: tls.map(Tls::secret_ids).unwrap_or_default(),
             client_expiry: tls.and_then(Tls::first_client_expiry),
             extensions: self.extensions.get().cloned().unwrap_or_default(),

@@ -146,9 +146,15 @@ impl Conn {
         let profile = Profile::decode(self.last_body()).map_err(|fault| garbled("LEADER", &fault))?;
         self.is_ours = profile.is_some();
         self.worker_terms = profile.as_ref().and_then(|it| it.worker_terms);
+        self.reports_changes = profile.as_ref().is_some_and(|it| it.reports_changes);
         let identity = profile.as_ref().and_then(|profile| Identity::parse(&profile.identity));
         self.cluster = Some(identity.map_or(0, |it| it.id.short()));
         Ok(profile)
+    }
+
+    /// Returns true if the node serves CHANGES and FOOTPRINT. Asks for its profile, unless that has been read.
+    pub fn reports_changes(&mut self, deadline: Instant) -> Result<bool, Broken> {
+        self.cluster(0, deadline).map(|_| self.reports_changes)
     }
 
     /// Returns the 64-bit id (`ClusterId::short`) of the node's cluster, or 0 if the node knows none. The answer is cached. A

@@ -66,6 +66,7 @@ pub struct Conn {
     /// Whether the node runs this library, and not go-dqlite. Set by `read_profile`.
     pub is_ours: bool,
     pub worker_terms: Option<WorkerTerms>,
+    reports_changes: bool,
     /// Whether the answer to an INTERRUPT has yet to be read, and discarded.
     awaits_empty: bool,
     /// Whether the last message was an error which says that the transaction is still open. [protocol 2]
@@ -150,6 +151,7 @@ impl Conn {
             cluster: None,
             is_ours: false,
             worker_terms: None,
+            reports_changes: false,
             awaits_empty: false,
             has_kept_transaction: false,
             next_flags: 0,

@@ -4,6 +4,7 @@
 //! has every write that was acknowledged before the request. Concurrent reads share one request.
 
 mod changes;
+pub(in crate::client) mod feed;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -21,7 +22,7 @@ use crate::limits;
 use crate::net::Waker;
 use crate::sys;
 use crate::wire::{Request, Response};
-use changes::{Feed, Polls};
+use changes::{Feed, Feeds};
 
 /// The error code of a FAILURE response from a node that is not the leader. [protocol 8]
 const NOT_LEADER: u64 = 10250;
@@ -112,7 +113,7 @@ pub struct ReadIndex {
     questions: Mutex<Questions>,
     /// Notified when a request for the leader's commit index has succeeded or failed.
     answered: Condvar,
-    polls: Polls,
+    feeds: Feeds,
 }
 
 #[derive(Default)]
@@ -144,7 +145,7 @@ impl ReadIndex {
             refreshes: AtomicBool::new(false),
             questions: Mutex::default(),
             answered: Condvar::new(),
-            polls: Polls::default(),
+            feeds: Feeds::default(),
         }
     }
 
@@ -183,7 +184,7 @@ impl ReadIndex {
         drop(conn);
         self.answered.notify_all();
         self.replica.close();
-        self.end_polls();
+        self.close_feeds();
     }
 
     /// Returns the time since a database of this node was last proven fresh, or None if none was.
@@ -225,7 +226,6 @@ impl ReadIndex {
     pub fn listen(self: &Arc<Self>) {
         let is_new = !self.listens();
         self.listened_at.advance(BootTime::now());
-        self.start_polling();
         if !self.has_node() {
             return;
         }
@@ -247,7 +247,7 @@ impl ReadIndex {
 
     fn ask_and_apply_for(&self, call: Option<&WakeSlot>, since: BootTime, deadline: Instant) -> Result<()> {
         let answer = self.answer(call, since, deadline)?;
-        self.set_feed(if answer.index == 0 { Feed::Polling } else { Feed::Log });
+        self.set_feed(if answer.index == 0 { Feed::Leader } else { Feed::Log });
         self.proofs.await_index(answer, |index| {
             while !self.replica.wait_applied(index, next_check(deadline)) {
                 if Instant::now() >= deadline || is_interrupted(call) {
@@ -399,9 +399,7 @@ impl ReadIndex {
             };
             let asked = self.ask_and_apply(BootTime::now(), Instant::now() + limits::CATCH_UP);
             self.questions.lock().unusable = asked.err();
-            if self.listens() {
-                self.start_polling();
-            }
+            self.replica.awaited().iter().for_each(|name| self.follow(name));
         }
     }
 }

@@ -1,9 +1,5 @@
-//! Detects database changes by polling the leader. Used by processes that do not receive the Raft log: members without a copy of
-//! the data (spares), removed members, and clients without a node.
-//!
-//! Each poll reads `PRAGMA data_version` on the leader. That value changes whenever another connection commits. Callers need a
-//! Raft log index at or after the change (the database's *version*). The poll therefore asks the leader for its last applied
-//! index whenever `data_version` has changed.
+//! Learns of database changes from the leader. Used by processes that do not receive the Raft log: members without a copy of the
+//! data (spares), removed members, the workers of a shared node, and clients without a node.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -11,18 +7,14 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::{BootClock, BootTime, FindLeader, ReadIndex, UNKNOWN_REQUEST};
+use super::feed::ChangeFeed;
+use super::{BootClock, BootTime, FindLeader, ReadIndex};
+use crate::client::connection::Conn;
 use crate::client::connection::queries::members;
-use crate::client::connection::queries::unexpected;
-use crate::client::connection::{Broken, Conn};
 use crate::error::{Error, Kind, Result};
-use crate::sys;
-use crate::wire::{Params, Request, Response, Role, Value};
+use crate::wire::Role;
+use crate::{limits, sys};
 
-/// The pause between two requests that ask the leader whether a database has changed.
-const POLL_PAUSE: Duration = Duration::from_millis(50);
-/// The time limit for asking the leader whether a database has changed, including the search for the leader.
-const QUESTION: Duration = Duration::from_secs(3);
 /// The placeholder member id in a process without a node. It is never a real node's id.
 const NO_NODE: u64 = 0;
 
@@ -35,32 +27,29 @@ pub(super) enum Feed {
     /// The node receives the Raft log, but cannot check whether it lags behind, because the leader is unable to report its commit
     /// index (INDEX request).
     UnconfirmedLog,
-    /// This process detects database changes by polling the leader with `PRAGMA data_version`.
-    Polling,
+    /// This process asks the leader, through a `ChangeFeed`.
+    Leader,
 }
 
 #[derive(Default)]
-pub(super) struct Polls {
+pub(super) struct Feeds {
     feed: Mutex<Feed>,
-    /// True while a background thread is polling the leader for database changes.
-    running: Mutex<bool>,
-    /// The polling connection of each database, by name. Connections are kept open, because `PRAGMA data_version` values are
-    /// comparable only within one connection.
-    databases: Mutex<HashMap<String, Poll>>,
+    /// The databases that have a thread of `follow`, each with whether a caller has come since that thread has last looked.
+    followed: Mutex<HashMap<String, bool>>,
+    /// The open feed of each database, by name. A polled one reports a change at first, so all callers share it.
+    open: Mutex<HashMap<String, ChangeFeed>>,
 }
 
-/// A connection to one database on the leader, and its last `data_version`.
-struct Poll {
-    conn: Conn,
-    seen: Option<i64>,
+fn silent() -> Error {
+    Error::new(Kind::NoLeader, "the leader did not answer in time")
 }
 
 impl ReadIndex {
-    /// Creates a `ReadIndex` for a session that has no node in this process. It detects changes by polling the leader.
+    /// Creates a `ReadIndex` for a session that has no node in this process. It asks the leader for changes.
     pub fn without_node(connector: impl FindLeader + 'static) -> Self {
         let index = Self::new(NO_NODE);
         index.set_connector(connector);
-        index.set_feed(Feed::Polling);
+        index.set_feed(Feed::Leader);
         index
     }
 
@@ -69,26 +58,26 @@ impl ReadIndex {
     }
 
     pub(super) fn set_feed(&self, feed: Feed) {
-        *self.polls.feed.lock() = feed;
+        *self.feeds.feed.lock() = feed;
     }
 
     fn feed(&self) -> Feed {
-        *self.polls.feed.lock()
+        *self.feeds.feed.lock()
     }
 
     /// Chooses how to detect database changes. This node uses the Raft log if the leader's member list shows that it receives the
-    /// log. Otherwise it polls the leader. Called only if the leader cannot report its commit index (no INDEX request).
+    /// log. Otherwise it asks the leader. Called only if the leader cannot report its commit index (no INDEX request).
     pub(super) fn find_feed(&self, leader: &mut Conn, deadline: Instant) {
         if let Ok(members) = members(leader, deadline) {
             let receives = members.iter().any(|it| it.id == self.member && it.role != Role::Spare);
-            self.set_feed(if receives { Feed::UnconfirmedLog } else { Feed::Polling });
+            self.set_feed(if receives { Feed::UnconfirmedLog } else { Feed::Leader });
         }
     }
 
     /// Returns a database's version: a raft log index at or after its last change. The version reflects every write that was
     /// acknowledged before this call.
     pub fn confirmed_version(&self, name: &str) -> Result<u64> {
-        let deadline = Instant::now() + QUESTION;
+        let deadline = Instant::now() + ChangeFeed::QUESTION;
         let applied = match self.has_node() {
             true => self.ask_and_apply(BootTime::now(), deadline),
             false => Ok(()),
@@ -96,7 +85,7 @@ impl ReadIndex {
         let confirmed = match self.feed() {
             Feed::Log => applied,
             Feed::UnconfirmedLog => Ok(()),
-            Feed::Polling => self.poll(name, deadline),
+            Feed::Leader => self.poll(name, deadline),
         };
         let version = self.replica.version(name)?;
         confirmed.map(|()| version).map_err(|error| match error.kind() {
@@ -108,117 +97,91 @@ impl ReadIndex {
         })
     }
 
-    /// Starts the polling thread if polling is needed and the thread is not running.
-    pub(super) fn start_polling(self: &Arc<Self>) {
-        let mut running = self.polls.running.lock();
-        if !*running && self.feed() == Feed::Polling {
-            let index = Arc::clone(self);
+    /// Call it before a wait for the database `name`. Starts a thread that asks the leader for its changes, if that is needed.
+    pub fn follow(self: &Arc<Self>, name: &str) {
+        let mut followed = self.feeds.followed.lock();
+        if self.feed() == Feed::Leader && followed.insert(name.to_owned(), true).is_none() {
+            let (index, database) = (Arc::clone(self), name.to_owned());
             // Without the thread a wait still asks at its end.
-            *running = sys::spawn("dqlite-changes", move || index.poll_while_wanted()).is_ok();
+            if sys::spawn("dqlite-changes", move || index.follow_while_wanted(&database)).is_err() {
+                followed.remove(name);
+            }
         }
     }
 
-    /// Closes the connections that poll the leader for database changes. Does nothing if the background thread is using them,
-    /// because that thread closes them when it exits.
-    pub(super) fn end_polls(&self) {
-        if let Some(mut databases) = self.polls.databases.try_lock() {
-            databases.clear();
+    /// Closes the feeds. Does nothing if a thread of `follow` is using one, because that thread closes them when it exits.
+    pub(super) fn close_feeds(&self) {
+        if let Some(mut open) = self.feeds.open.try_lock() {
+            open.clear();
         }
     }
 
-    fn poll_while_wanted(&self) {
+    fn follow_while_wanted(&self, name: &str) {
+        // A feed whose questions wait, which `confirmed_version` could not share.
+        let mut own = None;
         loop {
-            for name in self.replica.awaited() {
-                self.listened_at.advance(BootTime::now());
-                // Other failures pass, for example with the next leader.
-                if let Err(error) = self.poll(&name, Instant::now() + QUESTION)
-                    && error.kind() == Kind::Misuse
-                {
-                    self.replica.fail(&name, &error);
+            let is_wanted = self.replica.wait_for_waiter(name, Instant::now() + limits::READS_IDLE);
+            let is_over = self.questions.lock().closed || self.feed() != Feed::Leader;
+            let mut followed = self.feeds.followed.lock();
+            let has_caller = followed.get_mut(name).is_some_and(std::mem::take);
+            if is_over || !(is_wanted || has_caller) {
+                followed.remove(name);
+                if is_over {
+                    self.close_feeds();
                 }
-            }
-            std::thread::sleep(POLL_PAUSE);
-            let is_over = self.questions.lock().closed || self.feed() != Feed::Polling;
-            if is_over {
-                self.end_polls();
-            }
-            let mut running = self.polls.running.lock();
-            if is_over || !self.listens() {
-                *running = false;
                 return;
             }
+            drop(followed);
+            if !is_wanted {
+                continue;
+            }
+            let deadline = Instant::now() + ChangeFeed::QUESTION;
+            let asked = match own.take() {
+                Some(feed) => self.ask_feed(name, feed, ChangeFeed::WAIT, deadline).map(Some),
+                None => self.poll(name, deadline).map(|()| self.take_unless_polled(name)),
+            };
+            match asked {
+                Ok(feed) => own = feed,
+                Err(error) if error.kind() == Kind::Misuse => self.replica.fail(name, &error),
+                // Other failures pass, for example with the next leader.
+                Err(_) => {}
+            }
+            if own.is_none() {
+                std::thread::sleep(ChangeFeed::PAUSE);
+            }
         }
     }
 
-    /// Asks the leader once whether the database `name` has changed. If it may have, notifies the callers that wait for a change.
+    fn take_unless_polled(&self, name: &str) -> Option<ChangeFeed> {
+        let mut open = self.feeds.open.try_lock()?;
+        open.get(name).filter(|feed| !feed.is_polled())?;
+        open.remove(name)
+    }
+
+    /// Asks the leader once whether the database `name` has changed.
     fn poll(&self, name: &str, deadline: Instant) -> Result<()> {
-        let silent = || Error::new(Kind::NoLeader, "the leader did not answer in time");
-        let mut databases = self.polls.databases.try_lock_until(deadline).ok_or_else(silent)?;
-        let ask = |mut poll: Poll| poll.new_version(deadline).map(|version| (poll, version));
-        let (poll, version) = match databases.remove(name).map(ask) {
-            Some(Ok(answer)) => answer,
+        let mut open = self.feeds.open.try_lock_until(deadline).ok_or_else(silent)?;
+        let ask = |feed| self.ask_feed(name, feed, Duration::ZERO, deadline);
+        let feed = match open.remove(name).map(ask) {
+            Some(Ok(feed)) => feed,
             // The connection that was kept may lead to a former leader.
-            Some(Err(_)) | None => ask(Poll::open(
-                self.connector.get().ok_or_else(silent)?.as_ref(),
-                name,
-                deadline,
-            )?)?,
+            Some(Err(_)) | None => {
+                let conn = self.connector.get().ok_or_else(silent)?.find_leader(None, deadline)?;
+                ask(ChangeFeed::open(conn, name, false, deadline)?)?
+            }
         };
-        databases.insert(name.to_owned(), poll);
-        if let Some(version) = version {
+        open.insert(name.to_owned(), feed);
+        Ok(())
+    }
+
+    /// Notifies the callers that wait for a change, if the database may have one. Returns the feed unless it has failed.
+    fn ask_feed(&self, name: &str, mut feed: ChangeFeed, wait: Duration, deadline: Instant) -> Result<ChangeFeed> {
+        if feed.next(wait, deadline)?.is_some() {
+            let version = feed.version(deadline)?;
             // Bounded reads must not miss the change in a copy that was current a moment ago.
             self.proofs.forget(BootTime::now());
             self.replica.changed_at_leader(name, version);
         }
-        Ok(())
-    }
-}
-
-impl Poll {
-    fn open(connector: &dyn FindLeader, name: &str, deadline: Instant) -> Result<Self> {
-        let mut conn = connector.find_leader(None, deadline)?;
-        let request = Request::Open {
-            name: name.as_bytes(),
-            flags: 0,
-            vfs: b"volatile",
-        };
-        match conn.call(&request, deadline).map_err(Broken::into_error)? {
-            Response::Db { .. } => Ok(Self { conn, seen: None }),
-            other => Err(unexpected("OPEN", &other)),
-        }
-    }
-
-    /// Asks the leader whether the database has changed since the last call, and returns None if not. Otherwise, and on the first
-    /// call, returns the leader's last applied log index, which serves as the database's new version number.
-    fn new_version(&mut self, deadline: Instant) -> Result<Option<u64>> {
-        let current = self.data_version(deadline)?;
-        if self.seen.replace(current) == Some(current) {
-            return Ok(None);
-        }
-        match self.conn.call(&Request::Status, deadline).map_err(Broken::into_error)? {
-            Response::Status(status) => Ok(Some(status.applied_index)),
-            Response::Failure {
-                code: UNKNOWN_REQUEST, ..
-            } => Err(Error::misuse(
-                "the leader runs go-dqlite, and tells changes only to voters and stand-bys: \
-                 open the session on such a node, or upgrade the leader",
-            )),
-            other => Err(unexpected("STATUS", &other)),
-        }
-    }
-
-    fn data_version(&mut self, deadline: Instant) -> Result<i64> {
-        let request = Request::QuerySql {
-            db: 0,
-            sql: b"PRAGMA data_version",
-            params: Params::NONE,
-        };
-        match self.conn.query(&request, deadline).map_err(Broken::into_error)? {
-            Response::Rows(mut rows) => match rows.next_row().map(|found| found.then(|| rows.next_value())) {
-                Ok(Some(Ok(Value::Integer(version)))) => Ok(version),
-                _ => Err(Error::internal("PRAGMA data_version returned no number")),
-            },
-            other => Err(unexpected("QUERY_SQL", &other)),
-        }
+        Ok(feed)
     }
 }
