@@ -583,8 +583,8 @@ extern "C" {
 typedef unsigned long long dqlitepy_node_id;
 
 /**
- * Identifies a node, a client, a session, a statement, the rows of a result, a queue, a pager or a lease. A handle is never 0
- * and never reused.
+ * Identifies a node, a client, a session, a statement, the rows of a result, a queue, a pager, a lease or a watcher. A handle
+ * is never 0 and never reused.
  */
 typedef unsigned long long dqlitepy_handle;
 
@@ -809,7 +809,8 @@ typedef struct {
  * Opens a replicated database, and starts this host's node unless it runs already.
  *
  * The keys are those of markers. `dir` and `address` describe this host's node, and `cluster` lists the first members. With only
- * `cluster`, the process is a client. The defaults are a node that the host's processes share, replay,
+ * `cluster`, the process is a client. With `dir` and no `address`, or if a service owns `dir`, it uses the node that another
+ * program runs there, and never starts one (docs/using/service.md). The defaults are a node that the host's processes share, replay,
  * linearizable local reads, and file mode for a new directory. Addresses beyond loopback need a certificate, or `require_tls=no`.
  * With neither, a node on loopback serves only its own user and root.
  * docs/reference/settings.md has all keys. The key `extensions` loads native code, so never pass an untrusted URI.
@@ -1400,10 +1401,9 @@ int dqlitepy_session_set_read_mode(dqlitepy_handle session,
  * The node of this process reports a change once it has applied it. From then on, reads in every read mode see the change. Other
  * threads can use the session while this call waits.
  *
- * Some sessions poll the leader for the version every 50 ms instead. A session does so if it has no node in this process, or if
- * its node is a spare (holds no data) or was removed from the cluster. Such a session may return higher versions than sessions
- * on the members do. Its first call may return although the database has not changed. So may its first call after a change of
- * leader.
+ * If a session has no node of its own, or one that is shared, is a spare or was removed, the leader tells it of each change. Only a
+ * leader of version 0.10 is polled, every 50 ms. The session's first call with each such leader may then return although the database
+ * has not changed, and its versions may be higher than those of the members.
  *
  * @param session the session
  * @param since the version that the caller knows; 0 returns at once unless the database was never written to
@@ -2204,6 +2204,99 @@ int dqlitepy_lease_close(dqlitepy_handle lease);
  */
 int dqlitepy_session_set_lease(dqlitepy_handle session,
                                dqlitepy_handle lease);
+
+/* ======== Applications - watched queries ======== */
+
+/**
+ * Creates a watcher, which gives the rows of a query at once, and again whenever they differ. See docs/using/reads.md.
+ *
+ * A watcher misses no lasting change, also across failovers and restores, but may skip states in between. It never goes back in
+ * time. The order of the rows counts. The query runs on sessions that the process's watchers share, so it sees neither the
+ * uncommitted rows nor the temporary tables of `session`.
+ *
+ * @param session provides the database, the rights, the PRAGMAs, the timeout and the limit for results; it may be closed before
+ *   the watcher
+ * @param sql one SELECT that uses neither the clock nor random(). dqlitepy_watcher_next reports those in views, and SQL errors
+ * @param sql_size as for dqlitepy_session_exec
+ * @param values `count` values, as many as the statement has parameters; NULL without values. They are copied
+ * @param count the number of values
+ * @param watcher_out receives the watcher, which the caller closes with dqlitepy_watcher_close; 0 on failure
+ * @note Does not block.
+ * @return DQLITEPY_OK, DQLITEPY_INVALID (also: the query cannot be watched), DQLITEPY_NOTFOUND, DQLITEPY_MISUSE, DQLITEPY_SHUTDOWN,
+ *   DQLITEPY_STOPPED or DQLITEPY_INTERNAL
+ * @since 0.11.0
+ */
+int dqlitepy_watcher_open(dqlitepy_handle session,
+                          const char *sql,
+                          int64_t sql_size,
+                          const dqlitepy_value *values,
+                          uint64_t count,
+                          dqlitepy_handle *watcher_out);
+
+/**
+ * Like dqlitepy_watcher_open, with the query and its values as in dqlitepy_session_request. dqlitepy_rows_answer gives the rows of
+ * dqlitepy_watcher_next in the matching format.
+ *
+ * @param session the session
+ * @param request `size` bytes with one entry, which are read only during the call
+ * @param size the number of bytes
+ * @param watcher_out as for dqlitepy_watcher_open
+ * @note Does not block.
+ * @return as dqlitepy_watcher_open
+ * @since 0.11.0
+ */
+int dqlitepy_watcher_open_request(dqlitepy_handle session,
+                                  const void *request,
+                                  uint64_t size,
+                                  dqlitepy_handle *watcher_out);
+
+/**
+ * Returns the query's rows: at the first call the present ones, and later only if they differ from the last ones.
+ *
+ * The query runs again only after this function or dqlitepy_queue_watcher_await has asked for rows, so a slow caller gets fewer
+ * results and causes no backlog. If several threads wait, one of them gets the rows. Later reads of the watcher's session see at
+ * least the state of these rows, in every read mode.
+ *
+ * @param watcher the watcher
+ * @param wait_ms how long to wait. A run that has not ended by then continues, and a later call gets its rows
+ * @param rows_out receives the rows, which are all in memory; the caller closes them with dqlitepy_rows_close. 0 on failure
+ * @note Blocks for `wait_ms` at most. dqlitepy_watcher_close ends the wait.
+ * @return DQLITEPY_OK or DQLITEPY_TIMEOUT (no new rows). DQLITEPY_NOLEADER if no leader has answered for the session's timeout, at
+ *   most 4 s later; the watcher continues after it. DQLITEPY_SHUTDOWN if the watcher was closed during the call. Any other error,
+ *   such as an SQL error or the stop of the session's node, ends the watcher, and each later call returns it again
+ * @since 0.11.0
+ */
+int dqlitepy_watcher_next(dqlitepy_handle watcher,
+                          uint32_t wait_ms,
+                          dqlitepy_handle *rows_out);
+
+/**
+ * Queues a request that completes when dqlitepy_watcher_next has rows or an error. Call that function with a `wait_ms` of 0 then,
+ * and submit this request again if it returns DQLITEPY_TIMEOUT.
+ *
+ * The result carries no rows, so cancelling the request or dropping its result loses nothing. The request has no time limit and
+ * occupies no thread. It fails with DQLITEPY_SHUTDOWN when the watcher is closed.
+ *
+ * @param queue the queue
+ * @param token is returned with the result
+ * @param watcher the watcher
+ * @note Does not block.
+ * @return as described for dqlitepy_queue_open
+ * @since 0.11.0
+ */
+int dqlitepy_queue_watcher_await(dqlitepy_handle queue,
+                                 uint64_t token,
+                                 dqlitepy_handle watcher);
+
+/**
+ * Ends the watcher and frees its handle. Rows that it has given stay valid.
+ *
+ * @param watcher the watcher
+ * @note Does not block. Waiting calls and requests end with DQLITEPY_SHUTDOWN.
+ * @return DQLITEPY_OK, DQLITEPY_INVALID or DQLITEPY_NOTFOUND
+ * @since 0.11.0
+ */
+int dqlitepy_watcher_close(dqlitepy_handle watcher);
 
 /* ======== Applications - connection pools ======== */
 

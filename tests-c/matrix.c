@@ -42,7 +42,7 @@ typedef void (*function)(void);
  *   64 bits, F double; o output, T output of text, H output of a handle; v values, w room for values, C their number,
  *   K room for completions, b bytes, B their number, P callback of progress, G of pages, L of messages, x its data, X what is freed
  *   y handle of a lease, O room for a column's description, Y entry point of an extension, R URI, W callback of a transaction
- *   M list of statements, Q request with Z its size and J its action, A room for its result
+ *   M list of statements, Q request with Z its size and J its action, A room for its result, h handle of a watcher
  */
 static const struct callee {
 	const char *name, *signature;
@@ -66,6 +66,11 @@ static const struct callee {
 	CALLEE(lease_release, "iy"),
 	CALLEE(lease_close, "iy"),
 	CALLEE(session_set_lease, "iey"),
+	CALLEE(watcher_open, "ieszvCH"),
+	CALLEE(watcher_open_request, "ieQZH"),
+	CALLEE(watcher_next, "ih1H"),
+	CALLEE(queue_watcher_await, "iqUh"),
+	CALLEE(watcher_close, "ih"),
 	CALLEE(session_set_column_info, "iei"),
 	CALLEE(rows_column_info, "iriO"),
 	CALLEE(statement_describe, "imoo"),
@@ -303,7 +308,7 @@ static const struct callee {
 /* ---- what stands for itself while the others are odd ---- */
 
 static struct {
-	dqlitepy_handle node, unused, client, session, statement, rows, queue, pager, lease, stale;
+	dqlitepy_handle node, unused, client, session, statement, rows, queue, pager, lease, watcher, stale;
 	const char *address;
 	int number;
 } good;
@@ -325,6 +330,7 @@ static void make_all(void)
 	CHECK_OK(dqlitepy_queue_open(1000, &good.queue));
 	CHECK_OK(dqlitepy_pager_open(good.node, "pages.db", "", &good.pager));
 	CHECK_OK(dqlitepy_lease_open(good.session, "good", "", 10000, &good.lease));
+	CHECK_OK(dqlitepy_watcher_open(good.session, "SELECT 1", -1, NULL, 0, &good.watcher));
 	good.stale = good.unused;
 	dqlitepy_node_destroy(good.stale);
 	CHECK_OK(dqlitepy_node_create(1, free_address(), path_in_test_dir("unused"), &good.unused));
@@ -357,13 +363,14 @@ static void close_any(dqlitepy_handle handle)
 	dqlitepy_queue_close(handle);
 	dqlitepy_pager_close(handle);
 	dqlitepy_lease_close(handle);
+	dqlitepy_watcher_close(handle);
 	dqlitepy_node_destroy(handle);
 }
 
 static void close_all(void)
 {
 	const dqlitepy_handle all[] = { good.rows, good.statement, good.session, good.client, good.queue, good.pager,
-					good.lease, good.unused, good.node };
+					good.lease, good.watcher, good.unused, good.node };
 	for (size_t i = 0; i < sizeof all / sizeof *all; i++)
 		close_any(all[i]);
 }
@@ -469,6 +476,7 @@ static uint64_t argument(char kind, int place, int i, int *count)
 	case 'q': return handle_argument(good.queue, i, count);
 	case 'p': return handle_argument(good.pager, i, count);
 	case 'y': return handle_argument(good.lease, i, count);
+	case 'h': return handle_argument(good.watcher, i, count);
 	case 'O': *count = 3; return i % 3 == 2 ? 0 : (uintptr_t)&columns[i % 3];
 	case 'Y': *count = 2; return i % 2 ? 0 : (uintptr_t)extended;
 	case 'W': *count = 2; return i % 2 ? 0 : (uintptr_t)transacted;
@@ -601,6 +609,8 @@ static void renew(const struct callee *callee, int rc)
 		make_all();
 		short_patience();
 	}
+	if (rc == 0 && callee->function == (function)dqlitepy_watcher_close)
+		CHECK_OK(dqlitepy_watcher_open(good.session, "SELECT 1", -1, NULL, 0, &good.watcher));
 	if (ended && (rc == 0 || callee->signature[0] == 'v')) {
 		char *json = NULL;
 		int inside = 0, fd = -1;
@@ -658,7 +668,7 @@ static void plant_errors(const struct callee *callee, const uint64_t *arguments)
 static int is_valid(dqlitepy_handle handle)
 {
 	const dqlitepy_handle all[] = { good.node, good.unused, good.client, good.session, good.statement,
-					good.rows, good.queue, good.pager, good.lease };
+					good.rows, good.queue, good.pager, good.lease, good.watcher };
 	for (size_t i = 0; i < sizeof all / sizeof *all; i++)
 		if (all[i] == handle)
 			return 1;

@@ -296,6 +296,42 @@ static void a_change_is_reported_on_every_member(void)
 	end_cluster();
 }
 
+static int64_t watched(dqlitepy_handle watcher)
+{
+	dqlitepy_handle rows = 0;
+	int64_t value = 0;
+	CHECK_OK(dqlitepy_watcher_next(watcher, 60 * 1000, &rows));
+	CHECK_INT(dqlitepy_rows_step(rows), DQLITEPY_ROW);
+	CHECK_OK(dqlitepy_rows_column_int64(rows, 0, &value));
+	CHECK_OK(dqlitepy_rows_close(rows));
+	return value;
+}
+
+static void a_watcher_outlives_its_session(void)
+{
+	static const char request[] = "\x0f\0\0\0SELECT a FROM t\0\0\0";
+	start();
+	dqlitepy_handle writer = session_on(leader), session = session_on(follower), plain = 0, packed = 0, rows = 0;
+	exec(writer, "CREATE TABLE t(a); INSERT INTO t VALUES(1)");
+	CHECK_OK(dqlitepy_watcher_open(session, "SELECT a FROM t", -1, NULL, 0, &plain));
+	CHECK_OK(dqlitepy_watcher_open_request(session, request, sizeof request, &packed));
+	CHECK_OK(dqlitepy_session_close(session));
+	CHECK_INT(watched(plain), 1);
+	CHECK_RC(dqlitepy_watcher_next(plain, 10, &rows), DQLITEPY_TIMEOUT);
+	CHECK_RC(dqlitepy_lease_close(plain), DQLITEPY_INVALID);
+	exec(writer, "UPDATE t SET a = 2");
+	CHECK_INT(watched(plain), 2);
+	dqlitepy_completion answer;
+	CHECK_OK(dqlitepy_watcher_next(packed, 60 * 1000, &rows));
+	CHECK_OK(dqlitepy_rows_answer(rows, 0, &answer));
+	CHECK(answer.tail > 8 && answer.message[answer.tail - 8] == 2);
+	dqlitepy_free(answer.message);
+	CHECK_OK(dqlitepy_rows_close(rows));
+	CHECK_OK(dqlitepy_watcher_close(plain));
+	CHECK_OK(dqlitepy_watcher_close(packed));
+	end_cluster();
+}
+
 static void a_change_is_reported_at_once(void)
 {
 	start();
@@ -508,6 +544,7 @@ static const struct test tests[] = {
 	{ "a_node_handle_reads_locally", a_node_handle_reads_locally, 0 },
 	{ "a_change_is_reported_on_every_member", a_change_is_reported_on_every_member, 0 },
 	{ "a_change_is_reported_at_once", a_change_is_reported_at_once, 0 },
+	{ "a_watcher_outlives_its_session", a_watcher_outlives_its_session, 0 },
 	{ "a_queue_waits_for_changes", a_queue_waits_for_changes, 0 },
 	{ "a_read_transaction_sees_one_state", a_read_transaction_sees_one_state, 0 },
 	{ "a_long_read_keeps_its_snapshot", a_long_read_keeps_its_snapshot, 0 },

@@ -46,6 +46,7 @@ mod rows;
 
 mod columns;
 mod lease;
+mod watcher;
 
 mod pools;
 
@@ -76,8 +77,8 @@ use crate::handle::{self, Object};
 /// The raft id of a node; never 0.
 pub type dqlitepy_node_id = c_ulonglong;
 
-/// Identifies a node, a client, a session, a statement, the rows of a result, a queue, a pager or a lease. A handle is never 0
-/// and never reused.
+/// Identifies a node, a client, a session, a statement, the rows of a result, a queue, a pager, a lease or a watcher. A handle
+/// is never 0 and never reused.
 pub type dqlitepy_handle = c_ulonglong;
 
 /// A member of a cluster, with the same fields as the JSON of dqlitepy_client_cluster.

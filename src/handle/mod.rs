@@ -15,7 +15,7 @@ mod sync {
 use std::sync::Arc;
 
 use crate::client::Client;
-use crate::db::{Lease, PreparedStatement, ResultRows, SharedSession};
+use crate::db::{Lease, PreparedStatement, ResultRows, SharedSession, Watcher};
 use crate::error::{Error, Kind, Result};
 use crate::extension::Pager;
 use crate::fork::PerProcess;
@@ -63,6 +63,8 @@ macro_rules! objects {
 
 objects! {
     0 Lease "lease";
+    // A further bit for the kind would halve the serial numbers.
+    0 Watcher "watcher";
     1 Node "node";
     2 Client "client";
     3 SharedSession "session";
@@ -79,7 +81,9 @@ impl Slot {
             Self::SharedSession(session) => Some(session),
             Self::PreparedStatement(statement) => Some(statement.session()),
             Self::ResultRows(rows) => Some(rows.session()),
-            Self::Lease(_) | Self::Node(_) | Self::Client(_) | Self::Queue(_) | Self::Pager(_) => None,
+            Self::Lease(_) | Self::Watcher(_) | Self::Node(_) | Self::Client(_) | Self::Queue(_) | Self::Pager(_) => {
+                None
+            }
         }
     }
 }
@@ -141,8 +145,12 @@ pub(crate) fn is_for<T: Object>(handle: u64) -> bool {
 /// Fails if the handle's type tag belongs to an object type other than `T`.
 fn check_kind<T: Object>(handle: u64) -> Result<()> {
     let kind = handle >> KIND_SHIFT;
-    // Small numbers have the kind of leases too. A lease is never 0, because its session has had a serial number before it.
-    if kind != T::KIND && KINDS.contains(&kind) && (kind != Lease::KIND || TABLE.get().get(handle).is_some()) {
+    // Leases share their kind with watchers and with small numbers. Neither is 0, because a session has had a serial number before.
+    let is_other = match kind {
+        Lease::KIND => TABLE.get().get(handle).is_some_and(|it| T::unwrap(it).is_none()),
+        _ => kind != T::KIND && KINDS.contains(&kind),
+    };
+    if is_other {
         return Err(Error::invalid(format!(
             "handle {handle} does not stand for a {}",
             T::NAME

@@ -229,6 +229,10 @@ unsafe extern "C" {
     pub(crate) fn dqlitepy_lease_release(lease: u64) -> c_int;
     pub(crate) fn dqlitepy_lease_close(lease: u64) -> c_int;
     pub(crate) fn dqlitepy_session_set_lease(session: u64, lease: u64) -> c_int;
+    pub(crate) fn dqlitepy_watcher_open(session: u64, sql: *const c_char, sql_size: i64, values: *const RawValue, count: u64, watcher_out: *mut u64) -> c_int;
+    pub(crate) fn dqlitepy_watcher_next(watcher: u64, wait_ms: u32, rows_out: *mut u64) -> c_int;
+    pub(crate) fn dqlitepy_queue_watcher_await(queue: u64, token: u64, watcher: u64) -> c_int;
+    pub(crate) fn dqlitepy_watcher_close(watcher: u64) -> c_int;
     pub(crate) fn dqlitepy_session_reset(session: u64) -> c_int;
     pub(crate) fn dqlitepy_session_state(session: u64, flags_out: *mut c_int, saved_out: *mut *mut c_char) -> c_int;
     pub(crate) fn dqlitepy_session_resume(session: u64, saved: *const c_char) -> c_int;
@@ -246,8 +250,8 @@ unsafe extern "C" {
     pub(crate) fn dqlitepy_queue_session_open_addresses(queue: u64, token: u64, addresses_csv: *const c_char, db_name: *const c_char) -> c_int;
     pub(crate) fn dqlitepy_queue_session_open_tls(queue: u64, token: u64, addresses_csv: *const c_char, db_name: *const c_char, certificate: *const c_char, key: *const c_char, pool: *const c_char) -> c_int;
     pub(crate) fn dqlitepy_queue_session_close(queue: u64, token: u64, session: u64) -> c_int;
-    pub(crate) fn dqlitepy_queue_session_exec(queue: u64, token: u64, session: u64, sql: *const c_char, sql_size: i64, values: *const RawValue, count: u64) -> c_int;
     pub(crate) fn dqlitepy_queue_session_await_change(queue: u64, token: u64, session: u64, since: u64) -> c_int;
+    pub(crate) fn dqlitepy_queue_session_exec(queue: u64, token: u64, session: u64, sql: *const c_char, sql_size: i64, values: *const RawValue, count: u64) -> c_int;
     pub(crate) fn dqlitepy_queue_session_query(queue: u64, token: u64, session: u64, sql: *const c_char, sql_size: i64, values: *const RawValue, count: u64) -> c_int;
     pub(crate) fn dqlitepy_queue_session_exec_batch(queue: u64, token: u64, session: u64, sql: *const c_char, sql_size: i64, values: *const RawValue, columns: u64, sets: u64) -> c_int;
     pub(crate) fn dqlitepy_queue_session_prepare(queue: u64, token: u64, session: u64, sql: *const c_char, sql_size: i64) -> c_int;

@@ -48,6 +48,7 @@ mod statement;
 mod tls;
 mod transaction;
 mod value;
+mod watcher;
 mod whole;
 
 pub use backup::RestoreMode;
@@ -81,3 +82,4 @@ pub use statement::{ParameterIndex, Statement};
 pub use tls::{Tls, set_default_tls};
 pub use transaction::{Savepoint, Transaction, TransactionBehavior};
 pub use value::{Value, ValueRef};
+pub use watcher::Watcher;

@@ -17,6 +17,7 @@ use crate::rows::{Rows, Step};
 use crate::statement::{Statement, count};
 use crate::tls::Tls;
 use crate::value::Value;
+use crate::watcher::Watcher;
 use crate::whole::queued_results;
 
 /// Takes requests without blocking, and collects their results. Its descriptor is readable while results wait.
@@ -65,7 +66,7 @@ pub enum Reply {
     Committed(Vec<Rows<'static>>),
     /// The database has changed, and has this version.
     Version(u64),
-    /// More rows have arrived, or something was closed.
+    /// More rows have arrived, a watcher is ready, or something was closed.
     Done,
 }
 
@@ -266,6 +267,14 @@ impl Queue {
         // SAFETY: the function takes any numbers.
         self.submit(Expected::Version, |queue, token| unsafe {
             ffi::dqlitepy_queue_session_await_change(queue, token, connection.session, since)
+        })
+    }
+
+    /// Submits a wait until [`Watcher::poll`] has rows or an error. Its result is a [`Reply::Done`], so a cancellation loses no rows.
+    pub fn await_watcher(&self, watcher: &Watcher) -> Result<Token> {
+        // SAFETY: the function takes any numbers.
+        self.submit(Expected::Done, |queue, token| unsafe {
+            ffi::dqlitepy_queue_watcher_await(queue, token, watcher.handle)
         })
     }
 

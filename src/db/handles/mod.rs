@@ -10,4 +10,5 @@ pub(super) mod request;
 pub(super) mod rows;
 pub(super) mod script;
 pub(super) mod session;
+pub(super) mod watch;
 mod whole;

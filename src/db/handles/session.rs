@@ -4,6 +4,7 @@ mod calls;
 mod changes;
 mod leases;
 mod managed;
+mod origin;
 mod reuse;
 mod settings;
 mod spare;
@@ -36,6 +37,7 @@ use crate::limits::{self, Timeout};
 use crate::metrics::Metrics;
 
 pub(crate) use changes::Subscription;
+pub(super) use origin::Origin;
 
 const BUSY_IS_SET: u64 = u64::MAX;
 

@@ -92,7 +92,7 @@ impl Part {
         }
     }
 
-    pub(super) fn body(&self) -> &[u8] {
+    pub(in crate::db) fn body(&self) -> &[u8] {
         self.body.as_slice()
     }
 

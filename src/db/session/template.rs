@@ -53,6 +53,18 @@ impl Template {
             && self.refusal_if_unused == session.refusal_if_unused
     }
 
+    /// Returns true if queries have the same rights and results under both templates.
+    pub(in crate::db) fn reads_like(&self, other: &Self) -> bool {
+        self.restriction == other.restriction && self.pragmas == other.pragmas && self.column_info == other.column_info
+    }
+
+    /// Gives the settings that `reads_like` compares to a session that has not connected yet.
+    pub(in crate::db) fn apply_to_reader(&self, reader: &mut Session) {
+        reader.settings.restriction = self.restriction;
+        reader.state.pragmas.clone_from(&self.pragmas);
+        reader.settings.column_info = self.column_info;
+    }
+
     /// Gives the settings to a session that has not connected yet. Returns true if they include a busy timeout.
     pub(in crate::db) fn apply(&self, spare: &mut Session) -> bool {
         spare.settings.busy = self.busy;

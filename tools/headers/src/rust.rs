@@ -65,6 +65,7 @@ const NOT_WRAPPED: &[&str] = &[
     "DQLITEPY_REQUEST_SHARED",
     "dqlitepy_rows_head",
     "dqlitepy_session_request",
+    "dqlitepy_watcher_open_request",
     "dqlitepy_rows_answer",
     "dqlitepy_session_cancel",
     "dqlitepy_session_may_repeat",

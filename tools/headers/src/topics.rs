@@ -67,6 +67,7 @@ const TOPICS: &[(&str, &str, &str)] = &[
     ("dqlitepy_rows_step", SQL, "rows of a result"),
     ("dqlitepy_session_set_column_info", SQL, "descriptions of columns"),
     ("dqlitepy_lease_open", SQL, "leases and fences"),
+    ("dqlitepy_watcher_open", SQL, "watched queries"),
     ("dqlitepy_session_reset", SQL, "connection pools"),
     ("dqlitepy_session_dump", ADMINISTRATION, "copies of whole databases"),
     ("dqlitepy_session_read_pages", PROGRAM, "pages, for backups"),

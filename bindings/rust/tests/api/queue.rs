@@ -1,6 +1,7 @@
 //! Tests requests that do not block.
 
 use std::os::fd::AsFd;
+use std::time::Duration;
 
 use dqlitepy::{ErrorKind, Queue, QueuedRows, Reply, Step, Token, params};
 
@@ -94,6 +95,27 @@ fn requests_wait_are_cancelled_and_fill_the_queue() -> TestResult {
     queue.cancel(endless)?;
     assert_eq!(kind(reply(&queue, endless)?), Some(ErrorKind::Interrupted));
     assert_eq!(kind(queue.cancel(endless)), Some(ErrorKind::NotFound));
+    Ok(())
+}
+
+#[test]
+fn a_watcher_gives_its_rows_with_and_without_a_queue() -> TestResult {
+    let (it, queue) = (single()?, Queue::new(0)?);
+    assert_eq!(kind(it.db.watch("SELECT random()", &[])), Some(ErrorKind::Invalid));
+    let watcher = it.db.watch("SELECT count(*) + ? FROM t", params![10])?;
+    let number = |mut rows: dqlitepy::Rows<'_>| -> TestResult<i64> { Ok(rows.next_row()?.ok_or("no row")?.get(0)?) };
+    let first = number((&watcher).next().ok_or("no rows")??)?;
+    let ready = queue.await_watcher(&watcher)?;
+    assert!(watcher.poll(Duration::ZERO)?.is_none() && queue.poll()?.is_none());
+    it.db.execute_batch("INSERT INTO t VALUES (1)")?;
+    reply(&queue, ready)??;
+    assert_eq!(number(watcher.poll(Duration::ZERO)?.ok_or("no rows")?)?, first + 1);
+    let ended = queue.await_watcher(&watcher)?;
+    std::thread::scope(|scope| {
+        scope.spawn(|| watcher.close());
+        assert!((&watcher).next().is_none());
+    });
+    assert_eq!(kind(reply(&queue, ended)?), Some(ErrorKind::Shutdown));
     Ok(())
 }
 

@@ -1,0 +1,199 @@
+//! Has the threads and sessions that the watchers of one database share. One thread follows the leader's changes, and a few others
+//! run the queries. `board` takes their results and decides.
+
+use std::hash::RandomState;
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
+
+use super::board::{Board, Job, Reading, is_passing};
+use super::run::Runner;
+use crate::client::{ChangeFeed, Connector, Touched, WakeSlot};
+use crate::db::handles::bound_statement::BoundStatement;
+use crate::db::handles::session::Origin;
+use crate::error::{Error, Kind, Result};
+use crate::fork::PerProcess;
+use crate::sys;
+
+/// The most queries of one hub that run at a time.
+const MOST_RUNNERS: usize = 4;
+/// Each change that gives no watcher new rows delays the next question to the leader by this much more, up to `LONGEST_PAUSE`.
+/// Otherwise a stream of unrelated commits would wake each watching process for each commit.
+const PAUSE_STEP: Duration = Duration::from_micros(250);
+const LONGEST_PAUSE: Duration = Duration::from_millis(10);
+
+/// The hubs that have watchers.
+static HUBS: PerProcess<Mutex<Vec<Arc<Hub>>>> = PerProcess::new();
+
+pub(super) struct Hub {
+    origin: Origin,
+    /// Is closed with the last watcher, or with the node's handle.
+    wake: Arc<WakeSlot>,
+    hashes: RandomState,
+    state: Mutex<State>,
+    /// Notified when a run is due, and when the hub ends.
+    work: Condvar,
+}
+
+#[derive(Default)]
+struct State {
+    board: Board,
+    runners: usize,
+    /// The runners that have no job.
+    free: usize,
+}
+
+impl Hub {
+    /// Adds a query to the hub for its session, which is started if necessary. Returns the query's id there.
+    pub(super) fn join(query: &Arc<BoundStatement>) -> Result<(Arc<Self>, u64)> {
+        let origin = query.session().origin()?;
+        let mut hubs = HUBS.get().lock();
+        let hub = match hubs.iter().find(|it| it.origin == origin) {
+            Some(hub) => Arc::clone(hub),
+            None => Self::start(origin).inspect(|hub| hubs.push(Arc::clone(hub)))?,
+        };
+        let mut state = hub.state.lock();
+        // With the lock, so that the end of the hub cannot miss the query.
+        hub.wake.check()?;
+        let id = state.board.add(Arc::clone(query), Instant::now());
+        drop(state);
+        Ok((hub, id))
+    }
+
+    fn start(origin: Origin) -> Result<Arc<Self>> {
+        let hub = Arc::new(Self {
+            wake: origin.new_wake()?,
+            origin,
+            hashes: RandomState::new(),
+            state: Mutex::default(),
+            work: Condvar::new(),
+        });
+        let follower = Arc::clone(&hub);
+        sys::spawn("dqlite-changes", move || follower.follow())
+            .and_then(|()| hub.add_runner(&mut hub.state.lock()))
+            .map_err(|error| Error::internal(format!("no thread to watch queries on: {error}")))
+            .inspect_err(|error| hub.wake.close(error.clone()))?;
+        Ok(hub)
+    }
+
+    fn add_runner(self: &Arc<Self>, state: &mut State) -> io::Result<()> {
+        let hub = Arc::clone(self);
+        sys::spawn("dqlite-watcher", move || hub.run_queries())?;
+        (state.runners, state.free) = (state.runners + 1, state.free + 1);
+        Ok(())
+    }
+
+    pub(super) fn leave(self: &Arc<Self>, id: u64) {
+        self.update(|board| board.remove(id));
+        let mut hubs = HUBS.get().lock();
+        if self.state.lock().board.is_empty() {
+            hubs.retain(|it| !Arc::ptr_eq(it, self));
+            self.wake.close(Error::new(Kind::Shutdown, "all watchers are closed"));
+        }
+    }
+
+    /// Lets `change` use the board, and then does what the board asks for.
+    pub(super) fn update<T>(self: &Arc<Self>, change: impl FnOnce(&mut Board) -> T) -> T {
+        let mut state = self.state.lock();
+        let result = change(&mut state.board);
+        self.release(state);
+        result
+    }
+
+    fn release(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
+        if state.board.jobs() > 0 && state.free > 0 {
+            self.work.notify_one();
+        } else if state.board.jobs() > 0 && state.runners < MOST_RUNNERS {
+            // Without a further thread the others do the work.
+            let _ = self.add_runner(&mut state);
+        }
+        let woken = std::mem::take(&mut state.board.woken);
+        // A queue's callback takes that queue's lock, under which it registers callbacks here.
+        drop(state);
+        for (ready, result) in woken {
+            ready(result);
+        }
+    }
+
+    fn follow(self: &Arc<Self>) {
+        let (connector, mut feed) = (self.origin.connector(&self.wake), None);
+        let end = loop {
+            let asked_at = Instant::now();
+            let answer = self.ask(&connector, &mut feed, asked_at + ChangeFeed::QUESTION);
+            let now = Instant::now();
+            if let Err(end) = self.wake.check() {
+                break end;
+            }
+            let idle_changes = self.update(|board| {
+                // This change does not count, because its runs have not ended yet.
+                let idle_changes = board.idle_changes;
+                match answer {
+                    Ok(touched) => board.note_answer(touched.as_ref()),
+                    Err(error) => board.note_outage(now.min(asked_at + ChangeFeed::WAIT), error, now),
+                }
+                idle_changes
+            });
+            let pause = match feed.as_ref().is_none_or(ChangeFeed::is_polled) {
+                true => ChangeFeed::PAUSE,
+                // The wait counts, so that a change which comes alone delays nothing.
+                false => (PAUSE_STEP.saturating_mul(idle_changes).min(LONGEST_PAUSE)).saturating_sub(now - asked_at),
+            };
+            if !pause.is_zero()
+                && let Err(end) = self.wake.pause(pause)
+            {
+                break end;
+            }
+        };
+        self.update(|board| board.end(&end));
+        self.work.notify_all();
+        HUBS.get().lock().retain(|it| !Arc::ptr_eq(it, self));
+    }
+
+    /// Leaves `feed` empty after an error.
+    fn ask(&self, connector: &Connector, feed: &mut Option<ChangeFeed>, deadline: Instant) -> Result<Option<Touched>> {
+        let mut open = match feed.take() {
+            Some(open) => open,
+            None => {
+                let (conn, _) = connector.leader(deadline)?;
+                self.wake.watch(Box::new(conn.waker()))?;
+                ChangeFeed::open(conn, self.origin.database(), true, deadline)?
+            }
+        };
+        open.next(ChangeFeed::WAIT, deadline).inspect(|_| *feed = Some(open))
+    }
+
+    fn run_queries(self: &Arc<Self>) {
+        let Ok(wake) = self.wake.child() else { return };
+        let mut runner = Runner::new(self.origin.session(wake), self.hashes.clone());
+        let mut state = self.state.lock();
+        while self.wake.check().is_ok() {
+            let Some(job) = state.board.begin() else {
+                self.work.wait(&mut state);
+                continue;
+            };
+            state.free -= 1;
+            self.release(state);
+            let result = self.persist(&mut runner, &job);
+            state = self.state.lock();
+            state.free += 1;
+            state.board.finish(job.id, result);
+            self.release(state);
+            drop(job);
+            state = self.state.lock();
+        }
+    }
+
+    /// Repeats a run that has lost its node, until the timeout of the watcher's session.
+    fn persist(&self, runner: &mut Runner, job: &Job) -> Result<Reading> {
+        let deadline = job.query.session().deadline();
+        let may_repeat = || Instant::now() + ChangeFeed::PAUSE < deadline && self.state.lock().board.has(job.id);
+        loop {
+            match runner.run(job, deadline) {
+                Err(error) if is_passing(&error) && may_repeat() => self.wake.pause(ChangeFeed::PAUSE)?,
+                result => return result,
+            }
+        }
+    }
+}
