@@ -119,3 +119,13 @@ class Wire:
             if body[-8:] == COMPLETE:
                 return bytes(everything)
             assert body[-8:] == MORE
+
+
+def statement_calls(address):
+    """Returns how often a node has run each statement, by its masked text."""
+    with Wire(address) as wire:
+        body, calls = wire.call(220, word(2), 226), {}
+    while body[:8] != word(0):
+        name = body[56:].split(b"\0")[0]
+        calls[name.decode()], body = struct.unpack_from("<Q", body, 8)[0], body[56 + len(text(name)) :]
+    return calls

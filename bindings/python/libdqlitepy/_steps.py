@@ -46,7 +46,7 @@ def bind_plain(statement: int, parameters: object, count: int, adapters: Mapping
     return None
 
 
-def bind(statement: int, values: Sequence[Stored]) -> int:
+def array_of(values: Sequence[Stored]) -> ctypes.Array[Value]:
     array = (Value * len(values))()  # keeps the bytes alive
     for index, value in enumerate(values):
         place = array[index]
@@ -61,7 +61,11 @@ def bind(statement: int, values: Sequence[Stored]) -> int:
             place.type, place.real = _FLOAT, value
         else:
             place.type, place.data, place.size = _BLOB, value, len(value)
-    code: int = lib.dqlitepy_statement_bind_values(statement, array, len(values))
+    return array
+
+
+def bind(statement: int, values: Sequence[Stored]) -> int:
+    code: int = lib.dqlitepy_statement_bind_values(statement, array_of(values), len(values))
     return code
 
 

@@ -1,0 +1,227 @@
+"""Watchers on all hosts follow random writes, restores and failovers. Plain SQLite tells which results have existed."""
+
+import asyncio
+import contextlib
+import random
+import sqlite3
+
+import libdqlitepy
+import pytest
+from libdqlitepy import aio
+from libdqlitepy import sqlite3 as extension
+from support import wait_until
+from support.seeds import chosen_seed
+from support.sharing import Interpreter
+
+from .open_hosts import Hosts, frozen
+
+KEYS, WORDS = 120, ["red", "green", "blue", "grey"]
+SCHEMA = f"""
+CREATE TABLE a (id INTEGER PRIMARY KEY, n, padding);
+CREATE TABLE b (id INTEGER PRIMARY KEY, n, padding);
+CREATE TABLE c (id PRIMARY KEY, n, padding) WITHOUT ROWID;
+CREATE VIRTUAL TABLE words USING fts5(body);
+CREATE VIEW v AS SELECT id, n FROM a WHERE n = 0;
+WITH RECURSIVE k(id) AS (SELECT 1 UNION ALL SELECT id + 2 FROM k WHERE id < {KEYS})
+INSERT INTO a SELECT id, id % 5, zeroblob(400) FROM k;
+INSERT INTO b SELECT * FROM a;
+INSERT INTO c SELECT * FROM a;
+"""
+# An error or an unexpected end would show among the results.
+WATCHERS = """
+results = []
+def collect(watcher, into, pause):
+    try:
+        for rows in watcher:
+            into.append(rows)
+            threading.Event().wait(pause)
+    except Exception as error:
+        into.append(repr(error))
+def watch(connection, queries):
+    for at, (sql, parameters) in enumerate(queries):
+        results.append([])
+        arguments = connection.watch(sql, parameters), results[-1], 0.02 * (at % 4 == 3)
+        threading.Thread(target=collect, args=arguments, daemon=True).start()
+"""
+
+
+def random_queries(rng):
+    def table():
+        return rng.choice("abc")
+
+    def key():
+        return rng.randrange(KEYS)
+
+    return [
+        *[(f"SELECT n, length(padding) FROM {table()} WHERE id = ?", [key()]) for _ in range(4)],
+        (f"SELECT id, n FROM {table()} WHERE id BETWEEN ?1 AND ?1 + 12 ORDER BY n, id", [key()]),
+        (f"SELECT count(*), total(n) FROM {table()}", []),
+        (f"SELECT id FROM {table()} WHERE n = ? ORDER BY id DESC LIMIT 3", [rng.randrange(5)]),
+        ("SELECT a.id, b.n FROM a JOIN b ON b.id = a.n + ? WHERE a.id < 9 ORDER BY a.id", [key()]),
+        ("SELECT count(*), max(id) FROM v", []),
+        ("SELECT rowid FROM words WHERE words MATCH ? ORDER BY rowid", [rng.choice(WORDS)]),
+        ("SELECT * FROM pragma_user_version", []),
+    ]
+
+
+def random_write(rng):
+    table, key, n, size = rng.choice("abc"), rng.randrange(KEYS), rng.randrange(5), rng.choice([0, 400, 400, 9000])
+    return rng.choice(
+        [
+            *[[f"REPLACE INTO {table} VALUES ({key}, {n}, zeroblob({size}))"]] * 3,
+            *[[f"UPDATE {table} SET n = {n} WHERE id BETWEEN {key} AND {key + 15}"]] * 3,
+            [f"DELETE FROM {table} WHERE id BETWEEN {key} AND {key + 4}"],
+            [f"REPLACE INTO words (rowid, body) VALUES ({key % 9}, '{rng.choice(WORDS)}')"],
+            [f"REPLACE INTO words (rowid, body) VALUES ({key % 9}, 'red green blue grey')"],
+            ["DROP VIEW v", f"CREATE VIEW v AS SELECT id, n FROM {table} WHERE n = {n}"],
+            [rng.choice([f"CREATE INDEX IF NOT EXISTS by_{table} ON {table} (n)", f"DROP INDEX IF EXISTS by_{table}"])],
+            [f"PRAGMA user_version = {n}"],
+        ]
+    )
+
+
+class Scene:
+    def __init__(self, hosts, folder, rng):
+        self.hosts, self.folder, self.rng = hosts, folder, rng
+        self.processes = {it.address: it for it in [hosts.leader, *hosts.followers]}
+        self.db = hosts.enter_context(contextlib.closing(self.connect()))
+        self.model = hosts.enter_context(contextlib.closing(sqlite3.connect(":memory:", isolation_level=None)))
+        self.db.executescript(SCHEMA)
+        self.model.executescript(SCHEMA)
+        self.queries = random_queries(rng)
+        self.history = [[] for _ in self.queries]
+        self.note_state()
+        self.save()
+        client = hosts.enter_context(contextlib.closing(Interpreter()))
+        client(f"def connect(name): return db.connect(addresses={hosts.addresses}, database=name)")
+        self.others = [client, hosts.worker(hosts.followers[0].address)]
+        for process in self.watching():
+            self.watch(process)
+
+    def connect(self):
+        return libdqlitepy.connect(addresses=self.hosts.addresses, database="app.db", autocommit=True, replay=True)
+
+    def watching(self):
+        return [*self.processes.values(), *self.others]
+
+    def watch(self, process):
+        process(WATCHERS)
+        process(f"c = connect('app.db'); watch(c, {self.queries})")
+
+    def note_state(self):
+        for (sql, parameters), states in zip(self.queries, self.history, strict=True):
+            states.append([list(row) for row in self.model.execute(sql, parameters)])
+
+    def write(self):
+        statements = [it for _ in range(self.rng.randint(1, 2)) for it in random_write(self.rng)]
+        self.rng.choice([self.in_transaction, self.as_whole, self.under_asyncio, self.on_host, self.by_extension])(statements)
+        self.model.executescript(";".join(statements))
+        self.note_state()
+
+    def in_transaction(self, statements):
+        with self.db.transaction() as tx:
+            for sql in statements:
+                tx.execute(sql)
+
+    def as_whole(self, statements):
+        if any(it.startswith("PRAGMA") for it in statements):
+            return self.in_transaction(statements)
+        return self.db.run_whole(statements)
+
+    def under_asyncio(self, statements):
+        async def main():
+            db = await aio.connect(addresses=self.hosts.addresses, database="app.db", autocommit=True, replay=True)
+            try:
+                await db.executescript(script(statements))
+            finally:
+                await db.close()
+
+        asyncio.run(main())
+
+    def on_host(self, statements):
+        self.rng.choice(list(self.processes.values()))(f"c.executescript({script(statements)!r})")
+
+    def by_extension(self, statements):
+        with contextlib.closing(extension.connect("app.db", cluster=self.hosts.addresses)) as db:
+            db.executescript(script(statements))
+
+    def roll_back(self):
+        self.db.executescript("BEGIN IMMEDIATE; UPDATE a SET n = 99; DELETE FROM b; ROLLBACK")
+
+    def vacuum(self):
+        self.db.execute("VACUUM")
+
+    def save(self):
+        (self.folder / "saved.db").unlink(missing_ok=True)
+        with contextlib.closing(sqlite3.connect(self.folder / "saved.db")) as file:
+            self.model.backup(file)
+
+    def restore(self):
+        self.db.restore(self.folder / "saved.db", replace=True)
+        with contextlib.closing(sqlite3.connect(self.folder / "saved.db")) as file:
+            file.backup(self.model)
+        self.note_state()
+
+    def transfer(self):
+        self.hosts.client.transfer()
+
+    def kill_leader(self):
+        address = self.hosts.client.leader()
+        self.check(self.processes[address])
+        self.processes.pop(address).kill()
+        self.write()
+        self.processes[address] = self.hosts.worker(address)
+        self.watch(self.processes[address])
+
+    def freeze_leader(self):
+        """Its watchers have to learn afterwards what they have missed."""
+        address = self.hosts.client.leader()
+        process = self.processes.pop(address)
+        with frozen(process, *[it for it in self.others if getattr(it, "address", None) == address]):
+            self.in_transaction(statements := random_write(self.rng))
+            self.model.executescript(";".join(statements))
+            self.note_state()
+        self.processes[address] = process
+
+    def check(self, process):
+        """Each result has existed, no earlier than the one before it, and differs from that one."""
+        for at, states in enumerate(self.history):
+            position, results = 0, process(f"results[{at}]")
+            for earlier, rows in zip([None, *results], results, strict=False):
+                assert rows != earlier and rows in states[position:], (self.queries[at], rows, results, states)
+                position = states.index(rows, position)
+
+    def await_all(self):
+        latest = [states[-1:] for states in self.history]
+        for process in self.watching():
+            with contextlib.suppress(AssertionError, TimeoutError):
+                wait_until(lambda process=process: process("[it[-1:] for it in results]") == latest, 30)
+            assert dict(enumerate(process("[it[-1:] for it in results]"))) == dict(enumerate(latest)), self.queries
+            self.check(process)
+
+
+def script(statements):
+    return ";".join(["BEGIN IMMEDIATE", *statements, "COMMIT"])
+
+
+@pytest.mark.parametrize(
+    "seed, rounds, faults",
+    [
+        (1, 6, ["restore", "transfer"]),
+        *[
+            pytest.param(seed, 40, ["restore", "transfer", "kill_leader", "freeze_leader"], marks=pytest.mark.long)
+            for seed in (2, 3, 4)
+        ],
+    ],
+)
+def test_each_watcher_ends_with_the_right_rows_and_each_result_has_existed(tmp_path, seed, rounds, faults):
+    rng = random.Random(chosen_seed(seed))
+    with Hosts(tmp_path) as hosts:
+        scene = Scene(hosts.start(), tmp_path, rng)
+        for number in range(rounds):
+            steps = [*["write"] * rng.randint(1, 6), rng.choice(["roll_back", "vacuum", "save", "write", "write"])]
+            steps += [faults[number // 3 % len(faults)]] if number % 3 == 1 else []
+            rng.shuffle(steps)
+            for step in steps:
+                getattr(scene, step)()
+            scene.await_all()
