@@ -1,4 +1,7 @@
-"""Measures watched queries on a follower's host, with the defaults of `open` on loopback. A missed target gives the exit code 1."""
+"""Measures watched queries on a follower's host, with the defaults of `open` on loopback.
+
+A missed target gives the exit code 1.
+"""
 
 import argparse
 import statistics
@@ -8,17 +11,19 @@ import time
 from contextlib import ExitStack, closing
 from pathlib import Path
 
-sys.path[:0] = [str(Path(__file__).resolve().parents[1] / it) for it in ("tests", "bindings/python")]
-
-import libdqlitepy
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
 from support import free_address, wait_until
 from support.sharing import Interpreter
 from support.wire import statement_calls
 
+# isort: split
+import libdqlitepy  # support has made it importable
+
 PROCESSES, WATCHERS, COMMITS = 6, 1000, 1000
 SCHEMA = f"""
 CREATE TABLE item (id INTEGER PRIMARY KEY, n, padding); CREATE TABLE other (padding);
-WITH RECURSIVE k(id) AS (SELECT 1 UNION ALL SELECT id + 1 FROM k WHERE id < {WATCHERS}) INSERT INTO item SELECT id, 0, zeroblob(100) FROM k
+WITH RECURSIVE k(id) AS (SELECT 1 UNION ALL SELECT id + 1 FROM k WHERE id < {WATCHERS})
+INSERT INTO item SELECT id, 0, zeroblob(100) FROM k
 """
 WORKER = """
 import time

@@ -73,6 +73,16 @@ def test_neither_idle_time_nor_other_tables_cause_statements(node, reader, write
     assert [calls - before[sql] for sql, calls in statement_calls(node.address).items() if "by_key" in sql] == [1]
 
 
+def test_a_commit_during_a_run_causes_another_one(node, writer):
+    slow = "WITH RECURSIVE k(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM k WHERE i < n * 100000) SELECT max(i) FROM k"
+    watcher = writer.watch(f"SELECT n, ({slow}) > 0 FROM t WHERE id = 1")
+    assert watcher.poll() is None
+    with db.Client([node.address]) as client:
+        wait_until(lambda: any("RECURSIVE" in (it.statement or "") for it in client.sessions().sessions))
+    writer.execute("UPDATE t SET n = 0")
+    assert [watcher.poll(60), watcher.poll(60)] == [[(10, 1)], [(0, 1)]]
+
+
 def test_the_timeout_repeats_the_rows(reader):
     watcher = reader.watch("SELECT n FROM t", timeout=0.01)
     next(watcher).clear()

@@ -7,8 +7,6 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Instant;
 
-use dqlitepy_core::variation::keeps;
-
 use super::vet::Views;
 use crate::client::{Change, Changed, Touched};
 use crate::db::handles::bound_statement::BoundStatement;
@@ -274,7 +272,7 @@ impl Board {
                 if entry.hash.replace(reading.hash) != Some(reading.hash) {
                     (entry.ready, self.idle_changes) = (Some(Ok(reading.parts)), 0);
                 }
-                match has_missed(&reading.pages) && keeps("changes_during_run") {
+                match has_missed(&reading.pages) {
                     true => Progress::Stale,
                     false => Progress::Current(reading.pages),
                 }
