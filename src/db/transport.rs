@@ -52,7 +52,11 @@ impl Transport for Session {
     }
 
     fn watch(conn: &mut Self::Conn, deadline: Instant) -> std::result::Result<(), Broken> {
-        shared_state::watch(conn, deadline)
+        // In the node's process, `Conn::unchanged_version` needs no shared memory.
+        match conn.is_in_process() {
+            true => Ok(()),
+            false => shared_state::watch(conn, deadline),
+        }
     }
 
     fn conn(&mut self) -> Attempt<&mut Self::Conn> {

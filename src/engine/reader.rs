@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::ffi::{c_char, c_int, c_void};
 use std::ptr::{self, NonNull};
 use std::slice;
+use std::time::Instant;
 
 use libsqlite3_sys as ffi;
 
@@ -15,6 +16,7 @@ pub(crate) use super::reader_vfs::Pages;
 use super::{reader_vfs as vfs, sessions, sqlite, sqlite_heap, statements, sys};
 use crate::memory::{self, StatementMemory};
 use crate::monitoring::Masked;
+use crate::pages::{Field, PAGE_SIZE};
 use crate::statements::admission::{Candidate, LONGEST_PATTERN};
 use crate::statements::authorizer::Verdict;
 use crate::statements::hash;
@@ -35,6 +37,8 @@ pub(crate) struct Reader {
     kept_bytes: usize,
     /// The memory of the connection and its schema.
     opened_bytes: usize,
+    /// The pages from which SQLite has parsed the schema and its statistics, including the first.
+    schema_pages: Vec<u32>,
 }
 
 // SAFETY: SQLite is built for threads, and each use of the connection or its statements needs `&mut self`.
@@ -45,6 +49,35 @@ pub(crate) struct Answer {
     pub(crate) body: Vec<u8>,
     pub(crate) rows: u64,
     pub(crate) statement: Masked,
+    /// After `Reader::query_traced`, the numbers of all pages on which the result depends, in any order and with repetitions.
+    pub(crate) pages: Vec<u32>,
+}
+
+/// Records which pages SQLite reads.
+struct Traced<'a> {
+    pages: &'a mut dyn Pages,
+    numbers: Vec<u32>,
+}
+
+impl Pages for Traced<'_> {
+    fn size(&self) -> u64 {
+        self.pages.size()
+    }
+
+    fn is_late(&self, now: Instant) -> bool {
+        self.pages.is_late(now)
+    }
+
+    fn read(&mut self, position: u64, into: &mut [u8]) -> bool {
+        self.numbers.push((position / PAGE_SIZE as u64 + 1) as u32);
+        let has_read = self.pages.read(position, into);
+        // Each transaction begins by comparing these bytes with those of the cached page 1. A difference makes SQLite drop its own
+        // cache, whose pages it would otherwise use unseen.
+        if let (true, [counter, ..]) = (position == Field::ChangeCounter as u64, into) {
+            *counter ^= 0x80;
+        }
+        has_read
+    }
 }
 
 /// Identifies the code that decides a statement's result. The C library provides the mathematical functions.
@@ -57,8 +90,9 @@ pub(crate) fn build_id() -> u64 {
 impl Reader {
     /// Opens the database, and reads its schema and its statistics.
     pub(crate) fn open(pages: &mut dyn Pages) -> Option<Self> {
-        let mut reader = None;
-        let ready = run(pages, || {
+        let (mut reader, numbers) = (None, Vec::new());
+        let mut traced = Traced { pages, numbers };
+        let ready = run(&mut traced, || {
             let flags = ffi::SQLITE_OPEN_READONLY | ffi::SQLITE_OPEN_NOMUTEX | ffi::SQLITE_OPEN_EXRESCODE;
             let mut raw = ptr::null_mut();
             // SAFETY: the names are static, and `raw` is a place for the connection.
@@ -68,12 +102,16 @@ impl Reader {
                 kept: HashMap::new(),
                 kept_bytes: 0,
                 opened_bytes: 0,
+                schema_pages: Vec::new(),
             });
             (code == ffi::SQLITE_OK && opened.configure()).then_some(())
         });
         let (((), taken), mut reader) = ready.zip(reader)?;
         // A schema consists of small blocks, to which the allocators add a half.
         reader.opened_bytes = (taken + taken / 2) as usize;
+        traced.numbers.sort_unstable();
+        traced.numbers.dedup();
+        reader.schema_pages = traced.numbers;
         Some(reader)
     }
 
@@ -116,9 +154,32 @@ impl Reader {
                 ffi::sqlite3_clear_bindings(stmt);
                 rows??
             };
-            Some(Answer { body, rows, statement })
+            Some(Answer {
+                body,
+                rows,
+                statement,
+                pages: Vec::new(),
+            })
         })
         .map(|(answer, _)| answer)
+    }
+
+    /// Like `query`, and fills `Answer::pages`. SQLite reads each page anew for that.
+    pub(crate) fn query_traced(
+        &mut self,
+        pages: &mut dyn Pages,
+        sql: &str,
+        request: &[u8],
+        describes: bool,
+    ) -> Option<Answer> {
+        let mut numbers = Vec::with_capacity(self.schema_pages.len() + 16);
+        numbers.extend(&self.schema_pages);
+        let mut traced = Traced { pages, numbers };
+        let answer = self.query(&mut traced, sql, request, describes)?;
+        Some(Answer {
+            pages: traced.numbers,
+            ..answer
+        })
     }
 
     #[cold]

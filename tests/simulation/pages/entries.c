@@ -78,6 +78,23 @@ struct raft_buffer with_whole_pages(const struct raft_entry *entry)
 	return entry->type == RAFT_COMMAND && glue_changed_by(&entry->buf) != NULL ? expand(entry->buf.base) : entry->buf;
 }
 
+/* Returns the entry whose pages a node marks. Its page 1 has no stamp, so that it differs from earlier ones only in the size. */
+const void *command_to_mark(const void *command, size_t *size)
+{
+	enum { HEAD_WORDS = 5, STAMP_AT = 128 };
+	if (glue_changed_by(&(struct raft_buffer){ (void *)command, *size }) == NULL) {
+		*size = 0;
+		return command;
+	}
+	const struct writes *writes = &((const struct page_command *)command)->writes;
+	const struct raft_buffer entry = expand(command);
+	if (has(writes, 1)) {
+		((uint64_t *)entry.base)[HEAD_WORDS + __builtin_popcount(writes->mask) + STAMP_AT / sizeof(uint64_t)] = 0;
+	}
+	*size = entry.len;
+	return entry.base;
+}
+
 /* The store's entries may wait for it, so one that is long lets the log run ahead of the databases. */
 static void run_checkpoint(void *data, uint64_t has_begun)
 {

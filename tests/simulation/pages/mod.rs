@@ -12,4 +12,5 @@ mod replays;
 mod session;
 mod shared_state;
 mod storage;
+mod workers;
 pub(crate) mod world;

@@ -10,6 +10,7 @@ use dqlitepy_session_rules::snapshot::{BUSY_SNAPSHOT, RUN_AGAIN, Shared as _};
 use dqlitepy_session_rules::transport::Connection as _;
 
 use super::database::{Database, Session, Snapshot};
+use super::workers;
 use crate::client::{Conn, Connector};
 use crate::error::{Error, Kind, Result};
 use crate::model::{HISTORIES, MOST_DATABASE_PAGES, model, page_of, size_in, stamp, stamp_of};
@@ -61,6 +62,14 @@ extern "C" fn start_programs(node_count: u32) {
             spawn(move || write_behind(&database, period));
         }
     }
+    for _ in 0..below(3) {
+        let connector = Connector {
+            home: up_to(node_count),
+            reads_own_copy: chance(700),
+            ..Connector::default()
+        };
+        workers::start(connector, period);
+    }
     let single_writes = if chance(300) { 950 } else { 150 };
     for _ in 0..below(7) {
         spawn(move || run_session(period, single_writes));
@@ -73,6 +82,16 @@ extern "C" fn start_programs_of_databases(node_count: u32) {
     let period = election_time() / between(1, 3);
     for _ in 0..up_to(2) {
         let (home, index) = (up_to(node_count), chance(750).then(Rc::default));
+        for database in 0..HISTORIES as u32 {
+            let connector = Connector {
+                home,
+                index: index.clone(),
+                reads_own_copy: chance(850),
+                max_age: None,
+                database,
+            };
+            workers::start(connector, period);
+        }
         for database in (0..HISTORIES as u32).flat_map(|database| [database; 2]) {
             let longest_age = election_time() * if chance(500) { 1 } else { 40 } / 4;
             let reads_own_copy = chance(850);

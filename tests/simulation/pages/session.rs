@@ -66,7 +66,7 @@ impl Session {
         self.connector.reads_own_copy && applied_by_follower(self.connector.home) != 0
     }
 
-    fn copy(&mut self) -> &mut Self {
+    pub(super) fn copy(&mut self) -> &mut Self {
         let copy = self
             .copy
             .get_or_insert_with(|| Box::new(Self::new(Arc::clone(&self.connector), "", &Arc::default())));

@@ -259,6 +259,15 @@ bool link_is_recent(struct link *link, uint64_t age_ms)
 	return link->is_on_host && shared_state_covers(link->process->glue.readers.publisher, !is_alive(link), time > age_ms ? time - age_ms : 0);
 }
 
+/* Returns the shared memory that the client can read, or NULL. */
+const struct glue_publisher *link_publisher(struct link *link, bool *has_ended, uint64_t *time)
+{
+	*has_ended = !is_alive(link);
+	*time = clock_of(link->node);
+	bool is_near = link->is_on_host || link->is_in_process;
+	return is_near && link->history >= present_history ? link->process->glue.readers.publisher : NULL;
+}
+
 /* Returns the time of the node's host in ns. Like a real clock, it never shows the same time to two events. */
 uint64_t host_time(unsigned id)
 {

@@ -4,6 +4,7 @@ use std::ffi::{CStr, CString, c_char, c_uint, c_void};
 use std::time::Duration;
 use std::{ptr, slice};
 
+use super::shared_state::{Publisher, Sighting};
 use crate::wire::{HEADER_LEN, Header};
 
 // SAFETY: the signatures are those of the simulator's C files. The safe ones take no pointers, and one thread runs at a time.
@@ -28,6 +29,7 @@ unsafe extern "C" {
     fn link_history(link: *mut c_void) -> c_uint;
     fn link_settled(link: *mut c_void, needs_lease: bool) -> u64;
     fn link_is_recent(link: *mut c_void, age_ms: u64) -> bool;
+    fn link_publisher(link: *mut c_void, has_ended: &mut bool, time: &mut u64) -> *const c_void;
     fn link_is_over(link: *mut c_void) -> bool;
     fn reach_by_name(name: *const c_char);
     #[link_name = "trace"]
@@ -81,7 +83,7 @@ pub(crate) fn violation(text: String) -> ! {
 }
 
 /// A connection to a node. threads.c never frees it, so every call is sound even after `close`.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq)]
 pub(crate) struct Link(*mut c_void);
 
 impl Link {
@@ -130,6 +132,18 @@ impl Link {
     pub(crate) fn is_current(self, age: Option<Duration>) -> bool {
         // SAFETY: see `Link`.
         age.is_some_and(|age| unsafe { link_is_recent(self.0, age.as_millis() as u64) }) || self.settled(true) != 0
+    }
+
+    /// Returns None unless the client can read the node's shared memory.
+    pub(crate) fn publisher(self) -> Option<Sighting> {
+        let (mut has_ended, mut time) = (false, 0);
+        // SAFETY: see `Link`. A publisher is never freed either.
+        let publisher = unsafe { (link_publisher(self.0, &mut has_ended, &mut time).cast::<Publisher>()).as_ref()? };
+        Some(Sighting {
+            publisher,
+            has_ended,
+            now: time,
+        })
     }
 
     pub(crate) fn is_over(self) -> bool {

@@ -74,6 +74,14 @@ pub fn is_in_wal_mode(page: &Page) -> bool {
     page[JOURNAL_MODE] != [1, 1]
 }
 
+/// Returns page 1 without the fields that change when the database grows or frees pages. No query of a reader depends on those.
+pub fn without_allocation(page: &Page) -> Page {
+    let mut rest = *page;
+    rest[Field::ChangeCounter as usize..Field::SchemaVersion as usize].fill(0);
+    rest[Field::ValidFor as usize..HEADER_SIZE].fill(0);
+    rest
+}
+
 /// Returns true if the database consists only of this page and has no schema, user version or application id.
 pub fn is_unused(page: &Page) -> bool {
     let has_schema = page[HEADER_SIZE + 3..][..2] != [0, 0];

@@ -7,6 +7,7 @@ mod fence;
 mod fingerprint;
 mod formats;
 mod header;
+mod pending;
 mod records;
 mod shared;
 
@@ -18,7 +19,11 @@ pub use formats::{
     DiskState, FRAMES, FolderBackups, LAST_PART, MOST_FETCHED, OFFER_FORMAT, PART, Room, StoreFigures, UNKNOWN,
     Version, offer_in,
 };
-pub use header::{Field, HEADER_SIZE, for_file, for_replication, is_in_wal_mode, is_unused, show_as_file, to_commit};
+pub use header::{
+    Field, HEADER_SIZE, for_file, for_replication, is_in_wal_mode, is_unused, show_as_file, to_commit,
+    without_allocation,
+};
+pub use pending::{ANY_APPLIED, DatabaseKey, Pending, PendingPages};
 pub use records::definitions;
 pub use shared::{Seen, SharedState};
 

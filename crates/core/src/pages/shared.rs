@@ -31,9 +31,9 @@ pub struct SharedState {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Seen {
+pub enum Seen<T = u64> {
     /// The node's last applied log index. No write with a higher index has been acknowledged or read anywhere in the cluster.
-    Current(u64),
+    Current(T),
     /// The node is processing an event, so its state may be changing. That usually takes microseconds.
     Changing,
     Unknown,

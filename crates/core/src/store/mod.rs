@@ -34,6 +34,7 @@ mod history;
 mod holds;
 mod image;
 mod lease_timers;
+mod marker;
 mod members;
 mod node;
 mod node_repair;
@@ -76,6 +77,7 @@ pub use fetch::{Listing, Peer, Report, page_of, report_of};
 pub use hints::ScrubRecord;
 pub use image::{Export, Image};
 pub use lease_timers::LeaseTimers;
+pub use marker::{Backlog, Logged, Marker};
 pub use node_repair::{DamagedNode, NodeRepair};
 pub use offers::Offer;
 pub use repair::ScrubPosition;
@@ -97,7 +99,7 @@ pub struct FileMode {
     /// The size in bytes of the page cache, and also of the tree node cache.
     pub cache: usize,
     /// The limit, in bytes, for changed pages that are only in memory. At this limit, the store stops applying log entries until
-    /// a checkpoint has written the pages to disk. A checkpoint starts at half the limit.
+    /// a checkpoint has written the pages to disk. A checkpoint starts at half the limit, or later (`allow_extra_unsaved`).
     pub most_unsaved: usize,
 }
 
@@ -252,7 +254,7 @@ impl Store {
     pub fn surplus(&self) -> u64 {
         let catalog = self.catalog.lock();
         let current = match self.is_in_files() {
-            true => catalog.unsaved + self.most_unsaved,
+            true => catalog.unsaved + self.most_unsaved + self.extra_unsaved(),
             false => catalog.pages as usize,
         };
         let needed = current + catalog.history.kept + self.blocks.uncommitted.load(Relaxed);

@@ -23,7 +23,7 @@ const LONGEST_TRUST: Duration = Duration::from_secs(1);
 
 /// In the node's process, an attempt ends after so many pages, and after `LONGEST_IN_NODE` without its requests. The node runs longer
 /// statements without its loop lock anyway, and copies no pages for them.
-const MOST_READS_IN_NODE: u32 = 64;
+const MOST_READS_IN_NODE: u32 = 24;
 const LONGEST_IN_NODE: Duration = Duration::from_millis(1);
 
 /// How long a read beside pending entries waits for the node to end its turn. A request would wait for that turn and for the entries.

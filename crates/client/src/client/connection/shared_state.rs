@@ -3,7 +3,8 @@
 use std::time::{Duration, Instant};
 
 use super::{Broken, Conn, garbled};
-use crate::wire::{Profile, Request};
+use crate::pages::{DatabaseKey, Pending};
+use crate::wire::{Location, Profile, Request};
 
 /// Selects an applied log index in a node's shared memory.
 #[derive(Clone, Copy)]
@@ -16,8 +17,14 @@ pub enum Published {
     Applied,
 }
 
-/// A callback that reads a log index from shared memory. It returns None if the caller must send a request instead.
-type CurrentIndex = Box<dyn Fn(Published) -> Option<u64> + Send + Sync>;
+/// A node's shared memory. After None or false, the caller must send a request instead.
+pub trait SharedMemory: Send + Sync {
+    fn index(&self, wanted: Published) -> Option<u64>;
+    /// See `PendingPages::look`. Waits for at most `patience` while the node works.
+    fn pending(&self, database: DatabaseKey, patience: Duration) -> Option<Pending>;
+    /// See `PendingPages::spare`.
+    fn spares(&self, pending: Pending, index: u64, pages: &[u32]) -> bool;
+}
 
 /// Whether a connection can read its node's log index from shared memory, which saves a request.
 #[derive(Default)]
@@ -27,7 +34,7 @@ pub(super) enum Watch {
     /// Not asked yet, but the node has confirmed that its copy is fresh.
     Wanted,
     Unavailable,
-    Shared(CurrentIndex),
+    Shared(Box<dyn SharedMemory>),
 }
 
 impl Conn {
@@ -49,49 +56,54 @@ impl Conn {
         }
     }
 
-    /// Asks the node for the location of its shared memory. Returns None unless the node is another process on this host.
-    ///
-    /// The first three values are the arguments for `Segment::open`: the segment's id, a random number that identifies the
-    /// segment, and the uid of its creator. The fourth is the node's time in ms since boot. The caller uses it to check that both
-    /// processes have the same clock.
-    pub fn locate_shared_state(&mut self, deadline: Instant) -> Result<Option<[u64; 4]>, Broken> {
+    /// Asks the node for the location of its shared memory. Returns None unless the node may be on this host.
+    pub fn locate_shared_state(&mut self, deadline: Instant) -> Result<Option<Location>, Broken> {
         self.watch = Watch::Unavailable;
-        if self.stream.has_shortcut() || self.is_distant() {
+        if self.is_distant() {
             return Ok(None);
         }
         let name = Request::Leader.name();
         self.make_room_for(&Request::Leader)?;
         Profile::encode_location_request(&mut self.out);
         self.requests_queued += 1;
+        // Only the event loop's thread creates the memory, so this request takes no shortcut.
         self.flush(name, deadline)?;
         self.answer(name, deadline)?;
         Profile::decode_location(self.last_body()).map_err(|fault| garbled(name, &fault))
     }
 
-    pub fn watch(&mut self, current_index: CurrentIndex) {
-        self.watch = Watch::Shared(current_index);
+    pub fn watch(&mut self, memory: Box<dyn SharedMemory>) {
+        self.watch = Watch::Shared(memory);
+    }
+
+    #[inline]
+    pub fn shared_memory(&self) -> Option<&dyn SharedMemory> {
+        match &self.watch {
+            Watch::Shared(memory) => Some(&**memory),
+            Watch::NotAsked | Watch::Wanted | Watch::Unavailable => None,
+        }
+    }
+
+    /// Returns true if the node runs in this process.
+    pub fn is_in_process(&self) -> bool {
+        self.stream.has_shortcut()
     }
 
     /// Returns the Raft log index that `note_version` recorded, if it is still the node's last applied index. Sends no request.
     /// Returns None if the node has applied a later entry, or if that cannot be determined without a request, as for a node on
     /// another host. If `needs_lease` is true, also returns None unless the node has a lease.
     pub fn unchanged_version(&self, needs_lease: bool) -> Option<u64> {
-        let index = match &self.watch {
-            Watch::Shared(current_index) => current_index(match needs_lease {
-                true => Published::Current,
-                false => Published::Within(Duration::MAX),
-            }),
-            Watch::NotAsked | Watch::Wanted | Watch::Unavailable => self.stream.settled(needs_lease),
+        let wanted = match needs_lease {
+            true => Published::Current,
+            false => Published::Within(Duration::MAX),
         };
+        let index = self.stream.settled(needs_lease).or_else(|| self.published(wanted));
         index.filter(|index| *index == self.version)
     }
 
-    /// Returns an index from the shared memory of a node in another process.
+    /// Returns an index from the shared memory of the node.
     pub fn published(&self, wanted: Published) -> Option<u64> {
-        match &self.watch {
-            Watch::Shared(current_index) => current_index(wanted),
-            Watch::NotAsked | Watch::Wanted | Watch::Unavailable => None,
-        }
+        self.shared_memory()?.index(wanted)
     }
 
     /// Returns true if this process has turned out to be unable to read that memory.
@@ -109,9 +121,7 @@ impl Conn {
 
     /// Returns true if the node is known, without a request, to have applied every acknowledged write, or those older than `age`.
     pub fn is_current(&self, age: Option<Duration>) -> bool {
-        match &self.watch {
-            Watch::Shared(current_index) => current_index(age.map_or(Published::Current, Published::Within)).is_some(),
-            Watch::NotAsked | Watch::Wanted | Watch::Unavailable => self.stream.settled(true).is_some(),
-        }
+        let wanted = age.map_or(Published::Current, Published::Within);
+        self.published(wanted).or_else(|| self.stream.settled(true)).is_some()
     }
 }
