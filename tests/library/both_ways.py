@@ -1,6 +1,6 @@
-"""Runs random statements in a worker that shares another process's node, and through a client that knows only addresses.
+"""Runs random statements in a worker of a shared node, and through a client that knows only addresses.
 
-The worker may answer a SELECT in its own process, and the client never does. Their answers must be equal.
+The worker's reads take every route, and the client's go to the leader. Their answers must be equal.
 """
 
 import asyncio
@@ -45,8 +45,11 @@ MATH = ctypes.CDLL(None)
 ROUND_UPWARD = 0x800 if platform.machine() == "x86_64" else 0x400000
 
 
-def reads_in_this_process():
-    return int(metric_value(libdqlitepy.metrics(), "worker_reads_total"))
+def reads_by_route():
+    """Attempts beside a follower also count as reads of its copy."""
+    metrics = libdqlitepy.metrics()
+    kinds = {"attempt": ["worker"], "local": ["linearizable", "bounded"], "detour": ["detoured"]}
+    return Counter({route: int(sum(metric_value(metrics, f"{it}_reads_total") for it in kinds[route])) for route in kinds})
 
 
 @contextmanager
@@ -153,12 +156,13 @@ def outcome(connection, sql, values):
 class Pair:
     """A worker's connection and a client's, which get the same options and statements."""
 
-    def __init__(self, world, dice, driver=None):
+    def __init__(self, world, dice, driver=None, **keys):
         self.world, self.name, self.mode = world, dice.choices(DATABASES, [3, 1])[0], dice.choice(READ_MODES)
+        self.mode = "linearizable" if keys else self.mode
         self.driver = driver or dice.choice([Blocking, Blocking, Raw, Queued])
         options = OPTIONS | {"detect_types": dice.choice([0, 0, 1, 3]) * (self.driver is not Raw), "replay": dice.random() < 0.7}
         self.client = self.driver(self.name, cluster=world.addresses, **options)
-        self.worker = self.driver(self.name, **world.keys(0), read_mode=self.mode, **options)
+        self.worker = self.driver(self.name, **keys or world.keys(0), read_mode=self.mode, **options)
         self.history, self.version = [self.driver.__name__, self.name, self.mode, options], None
         self.client.describes = self.worker.describes = dice.random() < 0.7
         if dice.random() < 0.25:
@@ -190,13 +194,13 @@ class Pair:
 
 
 class World:
-    """Another process runs all nodes. This one shares the first."""
+    """This process shares the first node, and may run it. Another process runs the rest."""
 
-    def __init__(self, seed, work, members, leads, storage):
+    def __init__(self, seed, work, members, leads, storage, runs_node):
         self.dice, self.work, self.leads, self.storage = random.Random(seed), work, leads, storage
         self.addresses = [free_address() for _ in range(members)]
         self.counts, self.steps, self.queries, self.version = Counter(), [], [], 0
-        self.is_child = False
+        self.is_child, self.runs_node = False, runs_node
 
     def keys(self, member):
         place = {"dir": str(self.work / f"node{member}"), "address": self.addresses[member], "cluster": self.addresses}
@@ -207,6 +211,8 @@ class World:
         """Each one has the same addresses, directories and number of commits, but other data."""
         with closing(Interpreter()) as self.host:
             self.host("from contextlib import closing; db.log_to(None)")
+            if self.runs_node:
+                libdqlitepy.open(DATABASES[0], **self.keys(0)).close()
             for member in range(len(self.addresses)):
                 self.host(f"db.open({DATABASES[0]!r}, **{self.keys(member)}).close()")
             self.choose_leader()
@@ -257,7 +263,7 @@ class World:
             ["replace", "restore", "edit", "threads", "race"] + ["compile_pragma"] * self.leads + ["fork"] * (not self.is_child)
         )
         names = self.dice.choices([*weights, *rare], [*weights.values(), *[0.2] * len(rare)], k=steps)
-        for name in rare * (not self.is_child):
+        for name in (rare + ["detours"] * (not self.leads)) * (not self.is_child):
             names.insert(self.dice.randrange(steps), name)
         for name in names:
             self.steps += [name] * (name != "read")
@@ -272,17 +278,19 @@ class World:
 
     def do_read(self, pair):
         self.earn_credits()
-        query, before = self.next_query(), reads_in_this_process()
+        query, before = self.next_query(), reads_by_route()
         runs = [(query.sql, query.values(self.dice)) for _ in range(self.dice.randint(1, 4))]
         pair.compare(*runs, mode=ROUND_UPWARD * (self.dice.random() < 0.1))
-        here = reads_in_this_process() - before
+        taken = reads_by_route() - before
+        here, copy = taken["attempt"], taken["local"] - taken["attempt"] * (not self.leads)
+        self.counts.update({"route attempt": here, "route copy": copy, "route leader": len(runs) - here - copy})
         for subject in "all", query.family, pair.driver.__name__, pair.mode, pair.name:
             self.counts.update({subject: len(runs), f"{subject} here": here})
 
     def earn_credits(self):
         """So many attempts fail or fetch pages here that the worker would soon try no new text."""
-        for _ in range(CREDITS_OF_A_TEXT):
-            self.writers[DATABASES[0]].execute("SELECT 1").fetchall()
+        for writer in [*self.writers.values()] * CREDITS_OF_A_TEXT:
+            writer.execute("SELECT 1").fetchall()
 
     def around(self, pair, change):
         """The same texts run before the change and right after it."""
@@ -325,7 +333,8 @@ class World:
                 writer.executescript(f"PRAGMA writable_schema = ON; {edit}; PRAGMA writable_schema = RESET")
                 self.earn_credits()
                 with closing(libdqlitepy.open("edited.db", **keys)) as reader:
-                    assert reader.execute("SELECT * FROM edited").fetchall() == [(1, default)]
+                    reader.restrict("read_only")  # so that it gets no closed session's connection, with that one's schema
+                    assert {reader.execute("SELECT * FROM edited").fetchone() for _ in range(20)} == {(1, default)}
 
     def do_own_write(self, pair):
         id, read = self.dice.randrange(1, 9), ("SELECT * FROM own", ())
@@ -417,6 +426,32 @@ class World:
                 is_over.set()
             list(results)
 
+    def do_detours(self, _):
+        """A client beside the follower makes no attempts, so steady commits send its reads to the leader."""
+        pair, is_over = Pair(self, self.dice, Blocking, cluster=self.addresses, local_node=self.addresses[0]), threading.Event()
+        self.change(pair.name, "CREATE TABLE IF NOT EXISTS busy AS SELECT 0 AS flag")
+
+        def commit():
+            with closing(libdqlitepy.open(pair.name, cluster=self.addresses, **OPTIONS)) as db:
+                while not is_over.is_set():
+                    db.execute("UPDATE busy SET flag = NOT flag")
+
+        def has_compared_enough():
+            query, before = self.next_query(), reads_by_route()
+            pair.compare(*[(query.sql, query.values(self.dice)) for _ in range(8)])
+            self.counts["route detour"] += (reads_by_route() - before)["detour"]
+            return self.counts["route detour"] >= 20
+
+        pair.compare(("SELECT last_insert_rowid()", ()))  # which connects to the leader
+        with ThreadPoolExecutor(2) as threads:
+            writers = [threads.submit(commit) for _ in range(2)]
+            try:
+                wait_until(has_compared_enough, 60, "reads take detours")
+            finally:
+                is_over.set()
+        assert [it.result() for it in writers] == [None, None]
+        pair.call("close")
+
     def do_fork(self, _):
         """The child begins amid other threads' reads. Afterwards it uses the inherited connections, and changes the data."""
         (wait, proceed), seed = os.pipe(), self.dice.getrandbits(32)
@@ -448,12 +483,12 @@ class World:
 
 
 def main():
-    """Prints how many reads of each subject there were, and how many of them this process has answered."""
-    seed, steps, work, members, role, storage = sys.argv[1:]
+    """Prints how many reads of each subject there were, how many of them were attempts, and how many took each route."""
+    seed, steps, work, members, role, storage, place = sys.argv[1:]
     warnings.simplefilter("ignore")
     libdqlitepy.log_to(None)
     os.chdir(work)
-    world = World(int(seed), Path(work), int(members), role == "leader", storage)
+    world = World(int(seed), Path(work), int(members), role == "leader", storage, place == "node")
     # Nothing that this process has cached of the first cluster may show in the second.
     with world.new_cluster():
         for pair in world.pairs * 8:

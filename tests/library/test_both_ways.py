@@ -1,4 +1,4 @@
-"""A worker's own process answers a SELECT exactly as the node does (both_ways.py).
+"""A SELECT gets the leader's answer on every route (both_ways.py).
 
 For a longer run, set DQLITEPY_TEST_BOTH_WAYS="7 20000" (seed, steps).
 """
@@ -15,16 +15,18 @@ ANSWERED_HERE = ("rows", "expressions", "functions", "groups", "views", "Blockin
 
 
 @pytest.mark.parametrize(
-    ("offset", "members", "role", "storage"),
+    ("offset", "members", "role", "storage", "place"),
     [
-        pytest.param(0, 3, "follower", "file", id="follower-file"),
-        pytest.param(1, 1, "leader", "memory", id="alone-memory"),
-        pytest.param(2, 3, "follower", "memory", id="follower-memory", marks=pytest.mark.long),
-        pytest.param(3, 3, "leader", "file", id="leader-file", marks=pytest.mark.long),
+        pytest.param(0, 3, "follower", "file", "worker", id="follower-file"),
+        pytest.param(1, 1, "leader", "memory", "node", id="alone-memory-in-node"),
+        pytest.param(1, 1, "leader", "memory", "worker", id="alone-memory", marks=pytest.mark.long),
+        pytest.param(2, 3, "follower", "memory", "worker", id="follower-memory", marks=pytest.mark.long),
+        pytest.param(3, 3, "leader", "file", "worker", id="leader-file", marks=pytest.mark.long),
+        pytest.param(0, 3, "follower", "file", "node", id="follower-file-in-node", marks=pytest.mark.long),
     ],
 )
-def test_a_worker_gets_the_answers_of_the_node(tmp_path, offset, members, role, storage):
-    arguments = 4 * SEED + offset, STEPS, tmp_path, members, role, storage
+def test_a_worker_gets_the_answers_of_the_node(tmp_path, offset, members, role, storage, place):
+    arguments = 4 * SEED + offset, STEPS, tmp_path, members, role, storage, place
     code, output, errors = run_python("from library.both_ways import main; main()", *arguments, seconds=120 + STEPS / 10)
     assert (code, errors) == (0, ""), f"seed {SEED}: {errors}"
     counts = json.loads(output)
@@ -32,3 +34,5 @@ def test_a_worker_gets_the_answers_of_the_node(tmp_path, offset, members, role, 
     assert counts["all here"] > (counts["all"] - counts.get("leader", 0)) / 5
     assert not [subject for subject in ANSWERED_HERE if not counts.get(f"{subject} here")]
     assert not counts.get("leader here")
+    routes = {name.split()[1]: count for name, count in counts.items() if name.startswith("route ") and count > 0}
+    assert routes.keys() == {"leader", "attempt"} | ({"copy", "detour"} if role == "follower" else set()), routes

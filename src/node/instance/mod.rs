@@ -177,6 +177,7 @@ impl Instance {
             packed_log: set.packed_log,
             keeps_reserve: set.keeps_reserve,
             fetches_pages: true,
+            early_locks: set.early_locks,
             extensions: &set.extensions,
             sessions: set.sessions,
             write_refusal: Arc::clone(&self.config.write_refusal),
@@ -542,6 +543,7 @@ impl Instance {
             return Ok(());
         };
         log::info(format_args!("node {} at {} is stopping", self.me.id, self.me.address));
+        crate::db::end_attempts(&self.me.address);
         let (done, wait) = mpsc::channel();
         let (there, callbacks) = (Arc::clone(&core), Arc::clone(&self.callbacks));
         // Nobody may be waiting any more.

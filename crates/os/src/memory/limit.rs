@@ -241,6 +241,15 @@ mod tests {
     }
 
     #[test]
+    fn the_caches_of_sessions_take_free_memory_but_no_room_for_data() {
+        let (before, caches) = (usage(Some(256 * MIB), None, 100 * MIB), 15 * MIB);
+        let after = Usage { caches, ..before };
+        assert_eq!(after.room(), before.room().map(|room| room - caches));
+        assert_eq!(after.capacity(), before.capacity());
+        assert_eq!(after.admit_received(ceiling(256 * MIB), 0), Ok(()));
+    }
+
+    #[test]
     fn a_member_holds_and_restarts_with_all_that_a_leader_with_its_limit_accepts() {
         for limit in (4..22).map(|power| MIB << power) {
             for full in [usage(Some(limit), None, 0), usage(None, Some(limit), 0)] {
