@@ -45,10 +45,18 @@ func attempt(ctx context.Context, held *sql.Conn, work func(*sql.Tx) error) erro
 	return tx.Commit()
 }
 
-// Statement is a part of a whole transaction. Its Args are those of Exec, and may be made by sql.Named.
+// Statement is a part of a whole transaction, or the query of Watch. Its Args are those of Exec, and may be made by sql.Named.
 type Statement struct {
 	SQL  string
 	Args []any
+}
+
+func (s Statement) appendTo(request []byte) ([]byte, error) {
+	args, err := converted(s.Args)
+	if err != nil {
+		return nil, err
+	}
+	return appendEntry(request, s.SQL, args)
 }
 
 // Result is the outcome of a Statement. Its values are those that Scan stores in an any.
@@ -65,11 +73,8 @@ type Result struct {
 func RunWhole(ctx context.Context, db *sql.DB, statements ...Statement) ([]Result, error) {
 	var request []byte
 	for i, statement := range statements {
-		args, err := converted(statement.Args)
-		if err == nil {
-			request, err = appendEntry(request, statement.SQL, args)
-		}
-		if err != nil {
+		var err error
+		if request, err = statement.appendTo(request); err != nil {
 			return nil, &Error{Code: ErrInvalid, Message: err.Error(), Statement: i + 1, cause: err}
 		}
 	}

@@ -149,6 +149,9 @@ def test_a_service_outlives_its_leaders(program, tmp_path):
         lines = [line.split() for address in among for line in (tmp_path / f"{address}.log").read_text().split("\n")[:-1]]
         return [words[1:] for words in lines if words[0] == kind]
 
+    def seen(address):
+        return [int(count) for count, _ in events("saw", [address])]
+
     def start(address):
         with (tmp_path / f"{address}.log").open("a") as log:
             hosts[address] = subprocess.Popen([*program("service"), host_uri(tmp_path, address, addresses)], stdout=log)
@@ -158,6 +161,9 @@ def test_a_service_outlives_its_leaders(program, tmp_path):
     def wait_for_ticks(among):
         goal = len(events("tick", among)) + 3
         wait_until(lambda: len(events("tick", among)) >= goal, PATIENCE)
+        newest = max(int(n) for n, _ in events("tick"))
+        wait_until(lambda: events("failed") or all(max(seen(it), default=0) >= newest for it in among), PATIENCE)
+        assert events("failed") == []
 
     with ExitStack() as stack, libdqlitepy.Client(addresses, timeout_ms=PATIENCE * 1000) as client:
         for address in addresses:
@@ -186,6 +192,7 @@ def test_a_service_outlives_its_leaders(program, tmp_path):
         with closing(libdqlitepy.open("app.db", cluster=addresses)) as db:
             stored = db.execute("SELECT n, lease FROM tick ORDER BY rowid").fetchall()
         assert events("failed") == [] and events("fenced")
+    assert all(seen(it) == sorted(seen(it)) for it in addresses) and all(count == last for count, last in events("saw"))
     numbers, leases = zip(*stored, strict=True)
     assert numbers == tuple(range(1, len(stored) + 1)) and list(leases) == sorted(leases) and acknowledged <= set(stored)
 

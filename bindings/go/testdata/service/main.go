@@ -1,4 +1,4 @@
-// A service with a leased job, for test_a_service_outlives_its_leaders. It prints one line for each event.
+// A service with a leased job and a watcher, for test_a_service_outlives_its_leaders. It prints one line for each event.
 package main
 
 import (
@@ -38,7 +38,6 @@ func work(running context.Context, db *sql.DB) error {
 		return err
 	}
 	defer lease.Release()
-	_, err = lease.DB.Exec("CREATE TABLE IF NOT EXISTS tick (n, lease)")
 	for err == nil && running.Err() == nil {
 		err = tick(lease)
 	}
@@ -47,6 +46,17 @@ func work(running context.Context, db *sql.DB) error {
 		return nil
 	}
 	return err
+}
+
+func watch(running context.Context, db *sql.DB) {
+	query := dqlitepy.Statement{SQL: "SELECT count(*), coalesce(max(n), 0) FROM tick"}
+	err := dqlitepy.Watch(running, db, query, func(result dqlitepy.Result) error {
+		fmt.Println("saw", result.Rows[0][0], result.Rows[0][1])
+		return nil
+	})
+	if running.Err() == nil {
+		fmt.Printf("failed %q\n", err)
+	}
 }
 
 func main() {
@@ -59,6 +69,10 @@ func main() {
 	if err := dqlitepy.Ready(running, db); err != nil {
 		log.Fatal(err)
 	}
+	if _, err := db.Exec("CREATE TABLE IF NOT EXISTS tick (n, lease)"); err != nil {
+		log.Fatal(err)
+	}
+	go watch(running, db)
 	fmt.Println("ready")
 	for running.Err() == nil {
 		if err := work(running, db); err != nil && running.Err() == nil {
