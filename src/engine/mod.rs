@@ -137,6 +137,7 @@ impl Engine {
             yields_to: Some(callbacks::yields_to),
             snapshot_failed: Some(snapshots::failed),
             fetches_pages: options.fetches_pages,
+            early_locks: options.early_locks,
             extensions: match options.extensions.all.is_empty() {
                 true => ptr::null(),
                 false => ptr::from_ref(&callbacks.extensions).cast(),

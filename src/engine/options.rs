@@ -41,6 +41,7 @@ pub(crate) struct Options<'a> {
     /// that differ from the leader's. The caller must then run a thread that takes jobs from `Storage::take_offer` and fetches the
     /// pages.
     pub(crate) fetches_pages: bool,
+    pub(crate) early_locks: bool,
     pub(crate) strangers: visit::Limits,
     pub(crate) sessions: Limits,
     pub(crate) extensions: &'a Extensions,

@@ -395,6 +395,12 @@ unsafe extern "C" fn glue_statement_controls_transaction(stmt: Statement) -> boo
     or_default(|| text::controls_transaction(unsafe { text_of(stmt) }.to_bytes()))
 }
 
+#[unsafe(no_mangle)]
+unsafe extern "C" fn glue_statement_begins_immediate(stmt: Statement) -> bool {
+    // SAFETY: the glue passes a statement.
+    or_default(|| text::begins_immediate(unsafe { text_of(stmt) }.to_bytes()))
+}
+
 /// Such a statement ends soon. `written` counts the changed pages outside SQLite's cache. Needs the connection's mutex.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn glue_statements_is_small_transaction(state: &Statements, stmt: Statement, written: u32) -> bool {

@@ -155,6 +155,7 @@ pub(crate) struct Options {
     pub(crate) block_size: Option<u32>,
     /// Whether SQL statements from this process may run on the caller's thread instead of an engine thread.
     pub(crate) caller_threads: bool,
+    pub(crate) early_locks: bool,
     pub(crate) sessions: monitoring::Limits,
     pub(crate) extensions: Extensions,
     pub(crate) bootstrap: Bootstrap,
@@ -190,6 +191,7 @@ impl Default for Options {
             snapshots: None,
             block_size: None,
             caller_threads: true,
+            early_locks: false,
             sessions: monitoring::Limits::default(),
             extensions: Extensions::default(),
             bootstrap: Bootstrap::default(),

@@ -180,6 +180,10 @@ pub(crate) static ALL: &[Setting] = &[
     // whether short statements run on their caller's thread. Default: `yes`
     switch("caller_threads", |it, on| it.options.caller_threads = on)
         .value(|it| text(it.options.caller_threads)),
+    // whether this node, as the leader, grants the write lock [before earlier commits are durable](../concepts/commits.md#early-locks).
+    // Default: `yes`
+    switch("early_locks", |it, on| it.options.early_locks = on)
+        .value(|it| text(it.options.early_locks)),
     // the longest wait for the node's start. Default: 30000
     parsed("start_timeout_ms", |it, to| to.number().map(|ms| it.options.start_timeout.set(ms)))
         .value(|it| text(it.options.start_timeout.get().as_millis())),

@@ -20,6 +20,14 @@ pub(crate) fn controls_transaction(sql: &[u8]) -> bool {
     transaction_verb(from_verb(sql)).is_some()
 }
 
+/// Returns true for BEGIN IMMEDIATE in any spelling.
+pub(crate) fn begins_immediate(sql: &[u8]) -> bool {
+    let mut words = Tokens::new(from_verb(sql));
+    ["BEGIN", "IMMEDIATE"]
+        .into_iter()
+        .all(|word| words.next().is_some_and(|it| it.is(word)))
+}
+
 /// Returns the index of the text's first word in `TRANSACTION_VERBS`. Leading whitespace is not skipped.
 pub(super) fn transaction_verb(sql: &[u8]) -> Option<usize> {
     TRANSACTION_VERBS.iter().position(|verb| has_verb(sql, verb))

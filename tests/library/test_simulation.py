@@ -56,6 +56,12 @@ def test_programs_with_several_databases():
 
 
 @pytest.mark.long
+def test_entries_that_are_shown_before_they_are_durable():
+    output = simulate("--deliveries", "--seconds", 400, "--runs", 3000)
+    assert "passed: 3000 runs" in output, output[-6000:]
+
+
+@pytest.mark.long
 def test_sessions_with_replay():
     output = simulate("--replay", "--seconds", 800, "--runs", 1000)
     assert "passed: 1000 runs" in output, output[-6000:]
@@ -139,6 +145,24 @@ def test_it_finds_the_removal_of_a_rule_for_local_reads(rule):
     find("stale pages", "--databases", rule=rule)
 
 
+# The model in crates/core/src/store/marker/tests.rs finds the other rules, which need entries that the simulator lacks.
+RULES_FOR_PENDING_PAGES = [
+    "applied_state",
+    "attempt_proves_nothing",
+    "every_pending_page",
+    "granted_applied",
+    "lease_of_marks",
+    "proof_before_fallback",
+    "smaller_database",
+]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("rule", RULES_FOR_PENDING_PAGES)
+def test_it_finds_the_removal_of_a_rule_for_pending_pages(rule):
+    find("stale pages", "--databases", rule=rule)
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("rule", ["sync_vote", "sync_new_file", "sync_prepared_name", "sync_finished_file"])
 def test_it_finds_a_missing_sync_of_the_log_store(rule):
@@ -175,6 +199,12 @@ def test_it_finds_a_reader_that_blocks_writers(rule):
 
 
 BUGS = {
+    "arrival_at_holders": "stale read: .* shown",
+    "grant_after_shown": "stale read: .* shown",
+    "lease_with_shown": "stale read: .* shown",
+    "reported_entries": "stale read: .* shown",
+    "shown_not_shared": "stale state: .* shown",
+    "spare_copy": "shown entry lost",
     "cut_off_pages": "lost update|wrong pages",
     "ended_publisher": "stale pages",
     "endless_sharing": "stale state|stale pages",
@@ -218,4 +248,4 @@ def test_it_finds_a_planted_bug(bug, violation):
     # Runs with replay have the most commits of sessions.
     has_replay = bug.startswith(("replay", "held", "unproven_commit"))
     options = ["--leases"] if "instance" in violation else ["--replay"] if has_replay else []
-    find(violation, *options, bug=bug)
+    find(violation, *(["--deliveries"] if "shown" in violation else options), bug=bug)

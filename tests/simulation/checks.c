@@ -109,6 +109,7 @@ void check_appended(struct node *node, const struct raft_entry entries[], unsign
 			.term_before = index > 1 ? logTermOf(log, index - 1) : 0,
 			.content = digest_of(entries[i].type, &entries[i].buf),
 		};
+		note_copy(node, index, entry.term);
 		struct known_entry *same = known(index, entry.term), *before = known(index - 1, entry.term_before);
 		if (same != NULL && same->content == entry.content && same->term_before == entry.term_before) {
 			same->was_replicated |= !leads(node);
@@ -250,6 +251,7 @@ void check_step(struct node *node)
 	process->seen_state = raft->state;
 	process->seen_members = members;
 	check_commits(node);
+	check_deliveries(node, committed);
 	check_members(node, members);
 }
 

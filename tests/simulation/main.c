@@ -13,7 +13,7 @@
 
 struct settings settings;
 static bool checks_progress = true;
-static bool is_always_calm, has_always_databases, has_always_files, has_always_leases, has_always_readers, has_always_replay;
+static bool is_always_calm, has_always_databases, has_always_deliveries, has_always_files, has_always_leases, has_always_readers, has_always_replay;
 
 /* The trace of a failure shows every message of so many last steps. */
 enum { DETAILED_STEPS = 200 };
@@ -51,6 +51,17 @@ static void draw_settings(void)
 			settings.voters, settings.election_timeout);
 }
 
+/* Entries stay on their way to the disks for long, so that faults meet them there. */
+static void draw_delivery_settings(void)
+{
+	micros timeout = settings.election_timeout * MS;
+	settings.has_deliveries = true;
+	settings.has_files = chance(500);
+	settings.refusals = settings.has_files && chance(700) ? (unsigned)between(2, 50) : 0;
+	settings.disk_latency = between(2 * MS + timeout / 100, timeout / 8);
+	settings.write_pause = between(settings.disk_latency, 8 * settings.disk_latency);
+}
+
 static void create_cluster(void)
 {
 	struct raft_configuration members;
@@ -83,8 +94,8 @@ static void simulate(uint64_t seed)
 {
 	seed_random(seed);
 	/* From here on, the seed's remainders only choose the kind of run. */
-	enum { WITH_REPLAY = 13 };
-	seed = has_always_replay ? WITH_REPLAY : seed;
+	enum { WITH_DELIVERIES = 6, WITH_REPLAY = 13 };
+	seed = has_always_replay ? WITH_REPLAY : has_always_deliveries ? WITH_DELIVERIES : seed;
 	bool has_option = has_always_databases || has_always_files || has_always_leases || has_always_readers || !checks_progress;
 	if (is_always_calm || (seed % 64 == 21 && !has_option)) {
 		draw_calm_settings();
@@ -98,7 +109,7 @@ static void simulate(uint64_t seed)
 	settings.has_instances = (seed % 16 == 3 || has_always_leases) && !settings.has_readers && !has_always_databases;
 	settings.has_databases = has_always_databases || (seed % 16 == 11 && !settings.has_readers && !has_always_leases);
 	settings.has_pages = (seed % 4 == 1 && !settings.has_readers) || settings.has_instances || settings.has_databases;
-	settings.has_replay = seed % 16 == WITH_REPLAY;
+	settings.has_deliveries = settings.has_replay = seed % 16 == WITH_REPLAY;
 	settings.stalls = chance(300) ? (unsigned)between(2, 50) : 0;
 	settings.file_mode = 500 * (unsigned)below(3);
 	settings.has_files = (has_always_files || seed % 8 == 7) && !settings.has_pages;
@@ -109,8 +120,15 @@ static void simulate(uint64_t seed)
 		settings.nodes = settings.voters;
 		settings.loss = settings.duplication = settings.delay = 0;
 	}
+	bool has_early_writers = seed % 16 == WITH_DELIVERIES && settings.has_readers && !has_always_files;
+	if (has_early_writers) {
+		draw_delivery_settings();
+	}
 	create_cluster();
 	start_clients();
+	if (has_early_writers) {
+		start_early_writers();
+	}
 	/* Only in some runs, because the checks of leases need clusters that come to rest. */
 	if (seed % 4 == 0 && !settings.has_readers && !settings.has_pages) {
 		start_writers();
@@ -163,7 +181,7 @@ static bool passes(uint64_t seed)
 static void usage(void)
 {
 	puts("usage: simulate [--seed FIRST] [--seconds TIME] [--runs MOST] [--safety-only] [--readers] [--files] [--databases] "
-	     "[--leases] [--replay] [--availability] [--trace]");
+	     "[--leases] [--replay] [--deliveries] [--availability] [--trace]");
 	exit(2);
 }
 
@@ -207,6 +225,8 @@ int main(int argc, char **argv)
 			has_always_leases = true;
 		} else if (strcmp(argv[i], "--replay") == 0) {
 			has_always_replay = true;
+		} else if (strcmp(argv[i], "--deliveries") == 0) {
+			has_always_deliveries = true;
 		} else if (strcmp(argv[i], "--availability") == 0) {
 			is_always_calm = true;
 		} else if (strcmp(argv[i], "--trace") == 0) {
@@ -217,6 +237,9 @@ int main(int argc, char **argv)
 		}
 	}
 	if (has_always_replay && (is_always_calm || has_always_databases || has_always_leases || has_always_readers)) {
+		usage();
+	}
+	if (has_always_deliveries && (is_always_calm || has_always_databases || has_always_files || has_always_leases || has_always_replay)) {
 		usage();
 	}
 	report = mmap(NULL, sizeof *report, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
@@ -236,7 +259,7 @@ int main(int argc, char **argv)
 		}
 		printf("FAIL seed %" PRIu64 "; for every message: tests/simulation/run --seed %" PRIu64 "%s%s%s%s --trace\n", seed, seed,
 		       is_always_calm ? " --availability" : !checks_progress ? " --safety-only" : "",
-		       has_always_readers ? " --readers" : "", has_always_files ? " --files" : "",
+		       has_always_deliveries ? " --deliveries" : has_always_readers ? " --readers" : "", has_always_files ? " --files" : "",
 		       has_always_databases ? " --databases" : has_always_leases ? " --leases" : has_always_replay ? " --replay" : "");
 		return 1;
 	}

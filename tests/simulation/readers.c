@@ -11,7 +11,7 @@ static raft_index last_committed;
 
 struct read {
 	struct glue_follower_read request;
-	raft_index needed;
+	raft_index needed, shown;
 	uint64_t step;
 };
 
@@ -40,6 +40,9 @@ static void read_ended(struct glue_follower_read *request, bool is_fresh)
 	} else if (raft_of(here)->last_applied < read->needed) {
 		violation("stale read: follower %" PRIu64 " answered with index %" PRIu64 " after entry %" PRIu64 " was committed", here->id,
 			  raft_of(here)->last_applied, read->needed);
+	} else if (raft_of(here)->last_applied < read->shown && read->shown <= last_shown()) {
+		violation("stale read: follower %" PRIu64 " answered with index %" PRIu64 " after entry %" PRIu64 " was shown", here->id,
+			  raft_of(here)->last_applied, read->shown);
 	} else if (request->age_ms > 0) {
 		reach(BOUNDED_READ);
 	} else if (read->step != steps) {
@@ -56,7 +59,7 @@ static void begin_read(void *data, uint64_t age_ms)
 		return;
 	}
 	struct read *read = allocate(sizeof *read);
-	*read = (struct read){ { .age_ms = age_ms, .bound_ms = age_ms, .done = read_ended }, last_committed, steps };
+	*read = (struct read){ { .age_ms = age_ms, .bound_ms = age_ms, .done = read_ended }, last_committed, age_ms == 0 ? last_shown() : 0, steps };
 	while (age_ms > 0 && read->needed > 0 && committed_at[read->needed] + true_duration(here, age_ms) > now) {
 		read->needed--;
 	}
@@ -105,6 +108,9 @@ static void check_holder(const struct node *node)
 	if (needed < last_committed && view.log.applied < last_committed) {
 		violation("stale read: follower %" PRIu64 " has a lease, and would not wait for the committed entry %" PRIu64, node->id,
 			  last_committed);
+	}
+	if (needed < last_shown()) {
+		violation("stale read: follower %" PRIu64 " has a lease, and would not wait for the shown entry %" PRIu64, node->id, last_shown());
 	}
 	if (leads(here) && raft_of(here)->current_term > view.standing.term) {
 		violation("stale read: follower %" PRIu64 " has a lease, and node %" PRIu64 " leads in a later term", node->id, here->id);

@@ -105,6 +105,11 @@ void trace_message(const struct raft_message *message)
 		trace(here, GETS "notice of commit %" PRIu64, from, note.first, note.second);
 		return;
 	}
+	if (note.kind == GLUE_ARRIVAL_QUESTION || note.kind == GLUE_ARRIVAL_REPORT) {
+		trace(here, GETS "%s of arrivals up to %" PRIu64, from, note.first, note.kind == GLUE_ARRIVAL_REPORT ? "report" : "question",
+		      note.second);
+		return;
+	}
 	if (note.kind == GLUE_LEASE_ASK || note.kind == GLUE_LEASE_GRANT) {
 		trace(here, GETS "%s read lease %" PRIu32 " of %" PRIu64 " ms, index %" PRIu64, from, note.first,
 		      note.kind == GLUE_LEASE_ASK ? "request for" : "grant of", (uint32_t)note.third, note.third >> 34, note.second);

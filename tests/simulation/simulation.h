@@ -95,6 +95,7 @@ struct settings {
 	bool is_calm;	    /* nothing happens that would excuse an error (availability.c) */
 	bool has_pages;
 	bool has_readers; /* on followers */
+	bool has_deliveries; /* writers see entries before these are durable */
 	unsigned file_mode; /* per mille of the starts */
 };
 
@@ -194,6 +195,15 @@ void transfer_at(struct node *node);
 void start_readers(void);
 /* Checks the read that each follower would answer at this moment. */
 void check_read_leases(raft_index committed);
+
+/* ---- deliveries.c ---- */
+
+void start_early_writers(void);
+/* The node has appended this entry to its log. */
+void note_copy(const struct node *node, raft_index index, raft_term term);
+void check_deliveries(struct node *node, raft_index committed);
+/* The last uncommitted entry that no read may miss any more, or 0. */
+raft_index last_shown(void);
 
 /* ---- leases.rs ---- */
 
@@ -311,6 +321,8 @@ bool has_recovered(micros since);
 	X(COMMITTED_BEHIND, "program has committed behind pending commits") \
 	X(RUN_AGAIN, "program has lost the commits before its own") \
 	X(SHARED_READ, "worker has found a valid shared state") \
+	X(PENDING_PASSED, "worker has passed pending entries") \
+	X(PENDING_AWAITED, "worker has read a marked page") \
 	X(TAKEN_OVER, "lease of a host has expired") \
 	X(AGED_UNASKED, "lease has aged before the leader was first asked") \
 	X(INSTANCE_COMMITTED, "instance has committed behind its fence") \
@@ -339,6 +351,9 @@ bool has_recovered(micros since);
 	X(UNKNOWN_NOT_REPLAYED, "unknown outcome reported despite replay") \
 	X(EARLY_STATEMENT, "statement of a transaction with an early lock") \
 	X(EARLY_HELD, "answer held for a base, or refused") \
+	X(ENTRY_SHOWN, "entry shown before it is committed") \
+	X(SHOWN_FORGOTTEN, "shown entry forgotten by one member") \
+	X(SHOWN_EXCUSED, "shown entry forgotten by further members") \
 	X(WRITER_HELD, "statement held before a transfer") \
 	X(NESTED_DONE, "transaction over several databases acknowledged") \
 	X(PLANNED_CHANGE, "leader changed or stopped without an error") \

@@ -85,6 +85,8 @@ OPTIONS = {
     "sticky_leader": declare("node_set_sticky_leader", HANDLE, c_int),
     "storage": declare("node_set_storage", HANDLE, c_int),
     "memory_limit": declare("node_set_memory_limit", HANDLE, c_ulonglong),
+    # Earlier releases lack this function.
+    "early_locks": lambda handle, word: declare("node_set_option", HANDLE, c_char_p, c_char_p)(handle, b"early_locks", word),
     "shared": declare("node_set_shared", HANDLE, c_int),
     "bootstrap": declare("node_set_bootstrap", HANDLE, c_int),
     "auto_recovery": declare("node_set_auto_recovery", HANDLE, c_int),

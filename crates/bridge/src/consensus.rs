@@ -219,6 +219,12 @@ with_rules! {
         *current_at = rules.read_lease.shared_time(now);
         ms
     }
+    fn glue_rules_lease_for(rules, view: &View, now: u64, granted: &mut u64) -> u64 {
+        observe(rules, view, false, now);
+        let ms;
+        (ms, *granted) = rules.lease_for(&view.log, now);
+        ms
+    }
 
     fn glue_rules_begin_drain(rules, is_optional: bool, now: u64) {
         rules.begin_drain(is_optional, now);
@@ -287,8 +293,7 @@ with_rules! {
     // Returns the receiver, or 0.
     fn glue_rules_next_grant(rules, view: &View, now: u64, grant: &mut Message) -> u64 {
         observe(rules, view, false, now);
-        let next = rules.grants.next_grant(&rules.cluster, &rules.lease, &mut rules.promise, &view.log, now);
-        let (to, message) = next.unwrap_or_default();
+        let (to, message) = rules.next_grant(&view.log, now).unwrap_or_default();
         *grant = message;
         to
     }
@@ -301,6 +306,30 @@ with_rules! {
     }
     fn glue_rules_limit_commit(rules, holder: u64, matched: u64, index: u64, change: u64, now: u64) -> u64 {
         rules.grants.limit_commit(holder, matched, index, change, now)
+    }
+
+    fn glue_rules_next_question(rules, view: &View, now: u64) -> Message {
+        observe(rules, view, false, now);
+        rules.deliveries.next_question(&rules.cluster, &view.log).unwrap_or_default()
+    }
+    fn glue_rules_next_report(rules, view: &View, now: u64) -> Message {
+        observe(rules, view, false, now);
+        rules.next_report(&view.log).unwrap_or_default()
+    }
+    fn glue_rules_delivered(rules, view: &View, stored: *const u64, now: u64) -> u64 {
+        observe(rules, view, false, now);
+        // SAFETY: the caller holds the loop lock, and passes the last durable index of each member of the view.
+        let (members, stored) = unsafe { (list(view.members, view.count), list(stored, view.count)) };
+        let stored_by = |id| members.iter().zip(stored).find(|(it, _)| it.id == id).map_or(0, |(_, index)| *index);
+        rules.deliveries.delivered(&rules.cluster, &rules.grants, &view.log, stored_by, now)
+    }
+    // Returns the highest index that was shown.
+    fn glue_rules_show(rules, index: u64) -> u64 {
+        rules.deliveries.show(index);
+        rules.deliveries.shown()
+    }
+    fn glue_rules_shown(rules) -> u64 {
+        rules.deliveries.shown()
     }
 
     fn glue_rules_begin_read(rules, view: &View, last_change: u64, age: u64, bound: u64, now: u64) -> Read {

@@ -189,7 +189,8 @@ impl Restore<'_> {
     }
 
     fn next_commit(&self, task: &mut Task<'_>, source: &Source, state: &mut State) -> Result<()> {
-        task.exec("BEGIN IMMEDIATE")?;
+        // Unlike BEGIN IMMEDIATE, this waits for pending commits, behind which no pages can be replaced.
+        task.exec("BEGIN EXCLUSIVE")?;
         let target = Target::read(task)?;
         let has_reached = |part: &Part| target.schema_version.wrapping_sub(part.schema_version) < VERSION_STEP;
         if let Some(part) = state.undecided.filter(has_reached) {

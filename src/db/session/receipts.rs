@@ -125,6 +125,47 @@ pub(super) fn await_undecided(session: &Session, deadline: Instant) -> Result<()
     Ok(())
 }
 
+/// The last log entry that an open transaction has seen before it was durable.
+#[derive(Clone, Copy)]
+pub(super) struct Base {
+    term: u64,
+    index: u64,
+}
+
+impl Base {
+    /// Returns the base that the end of the session's transaction depends on. A pipelined one promises nothing before its commit.
+    pub(super) fn of(session: &Session) -> Option<Self> {
+        let fingerprint = session.leader.fingerprint();
+        let early = fingerprint.filter(|it| it.is_early && !session.settings.pipelines_commits)?;
+        Some(Self {
+            term: session.leader.writer()?.term,
+            index: early.index,
+        })
+    }
+
+    /// Fails unless the base is committed. A ROLLBACK that has lost its leader calls this, because its success would let the
+    /// program trust what it has read.
+    #[cold]
+    pub(super) fn confirm(self, session: &Session, deadline: Instant) -> Result<()> {
+        let mut question = Question {
+            term: self.term,
+            writer: 0,
+            request: self.index,
+            since: u64::MAX,
+            fence: 0,
+        };
+        match ask_cluster(&mut inquirer_for(session), &mut question, deadline) {
+            Ok(Answer::Applied(_)) => Ok(()),
+            Err(error) if matches!(error.kind(), Kind::Interrupted | Kind::Shutdown) => Err(error),
+            _ => Err(Error::new(
+                Kind::TransactionLost,
+                "the transaction is rolled back, but do not rely on what it has read: the leader has failed, and a commit \
+                 before it may be lost",
+            )),
+        }
+    }
+}
+
 /// Returns a sibling that does not wait for this session's undecided write, and can therefore ask about it.
 #[cold]
 fn inquirer_for(session: &Session) -> Box<Session> {

@@ -85,6 +85,7 @@ impl Live {
             storage: None,
             packed_log: None,
             fetches_pages: false,
+            early_locks: false,
             write_refusal: Arc::default(),
             extensions: &engine::extensions::Extensions::default(),
             strangers: visit::Limits {

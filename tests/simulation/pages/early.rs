@@ -7,7 +7,7 @@ use std::time::Instant;
 use dqlitepy_session_rules::transport::Transport as _;
 
 use super::programs::{pause, up_to};
-use super::replays::{Call, PIPELINED, send};
+use super::replays::{Call, ORDINARY, PIPELINED, read_beside, send};
 use super::session::{Session, Sql};
 use crate::error::{Kind, Result};
 use crate::model::{model, stamp};
@@ -15,6 +15,7 @@ use crate::wire::When;
 use crate::world::{between, chance, election_time, spawn, thread_idle};
 
 const CONSTRAINT: i32 = 19;
+const WHOLE: &str = "BEGIN IMMEDIATE";
 
 #[unsafe(no_mangle)]
 extern "C" fn start_early_sessions() {
@@ -25,7 +26,11 @@ extern "C" fn start_early_sessions() {
             loop {
                 thread_idle(between(100, election_time() / 4));
                 let id = model().begin_as_seen();
-                match transact(&mut session, id, chance(500)) {
+                match transact(
+                    &mut session,
+                    id,
+                    [WHOLE, PIPELINED, ORDINARY, ORDINARY][up_to(4) as usize - 1],
+                ) {
                     Ok(()) => model().succeed(id),
                     Err(error) if error.kind() == Kind::Unknown => {}
                     Err(_) => model().fail(id),
@@ -36,15 +41,12 @@ extern "C" fn start_early_sessions() {
     }
 }
 
-fn transact(session: &mut Session, id: u64, is_whole: bool) -> Result<()> {
+fn transact(session: &mut Session, id: u64, begin: &str) -> Result<()> {
+    let is_whole = begin == WHOLE;
     session.call(&Sql::Begin, None, |session| {
         let conn = session.conn()?;
         (conn.committing, conn.when) = (id, if is_whole { When::BeginsWhole } else { When::Always });
-        send(
-            session,
-            Call::Begin,
-            if is_whole { "BEGIN IMMEDIATE" } else { PIPELINED },
-        )
+        send(session, Call::Begin, begin)
     })?;
     for number in (0..up_to(2)).map(|_| 1 + up_to(4)).collect::<BTreeSet<_>>() {
         let own = if chance(200) { u64::MAX } else { stamp(id, number) };
@@ -65,8 +67,10 @@ fn transact(session: &mut Session, id: u64, is_whole: bool) -> Result<()> {
             }
             Err(error) => return Err(error),
         }
-        if !is_whole {
+        if begin == PIPELINED {
             model().check_reads(id);
+        } else if begin == ORDINARY && chance(300) {
+            read_beside(id);
         }
         if chance(100) {
             pause();

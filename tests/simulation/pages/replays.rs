@@ -20,6 +20,8 @@ use crate::wire::{Fingerprint, Params, Request, Response};
 use crate::world::{between, chance, election_time, reach, spawn, thread_idle, trace, violation};
 
 pub(super) const PIPELINED: &str = "BEGIN IMMEDIATE TRANSACTION dqlitepy_pipelined";
+/// Gets the lock once its base is delivered. The model lacks that base until it is committed, and so checks the results later.
+pub(super) const ORDINARY: &str = "BEGIN IMMEDIATE TRANSACTION ordinary";
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Call {
@@ -71,6 +73,7 @@ fn transact(session: &mut Session, limit: u64) -> Result<()> {
         results: Vec::new(),
         page: 0,
         fingerprint: None,
+        is_early: chance(400),
     };
     let done = run_caller(session, &mut transaction);
     match &done {
@@ -84,11 +87,12 @@ fn transact(session: &mut Session, limit: u64) -> Result<()> {
 /// Acts as the program, which knows nothing of replays.
 fn run_caller(session: &mut Session, transaction: &mut Transaction) -> Result<()> {
     let (id, mut written) = (transaction.id, BTreeSet::new());
-    transaction.call(
-        session,
-        Call::Begin,
-        if chance(500) { "BEGIN" } else { "BEGIN IMMEDIATE" },
-    )?;
+    let begin = if chance(500) {
+        "BEGIN"
+    } else {
+        transaction.locking_begin()
+    };
+    transaction.call(session, Call::Begin, begin)?;
     for _ in 0..up_to(4) {
         // Other programs change the size, so a page that was missing can appear, like a row that a query has not found.
         let number = 1 + up_to(if chance(300) { 7 } else { 3 });
@@ -111,7 +115,9 @@ fn run_caller(session: &mut Session, transaction: &mut Transaction) -> Result<()
                 Err(error) => return Err(error),
             }
         }
-        model().check_reads(id);
+        if !transaction.is_early {
+            model().check_reads(id);
+        }
         if transaction.has_lock() && chance(300) {
             read_beside(id);
         }
@@ -121,7 +127,7 @@ fn run_caller(session: &mut Session, transaction: &mut Transaction) -> Result<()
 }
 
 /// Reads a page through a second connection, as a helper of a program that relies on its write lock.
-fn read_beside(id: u64) {
+pub(super) fn read_beside(id: u64) {
     let (reader, number) = (model().begin_as_seen(), 1 + up_to(3));
     let (mut helper, sql) = (
         Session::new(Arc::default(), "", &Arc::default()),
@@ -141,9 +147,14 @@ struct Transaction {
     /// The page of the present call.
     page: u32,
     fingerprint: Option<Fingerprint>,
+    is_early: bool,
 }
 
 impl Transaction {
+    fn locking_begin(&self) -> &'static str {
+        if self.is_early { ORDINARY } else { "BEGIN IMMEDIATE" }
+    }
+
     fn has_lock(&self) -> bool {
         self.fingerprint.is_some_and(|it| it.has_lock)
     }
@@ -192,7 +203,7 @@ impl Recorded for Transaction {
             let sent = send(
                 &mut twin,
                 step.call,
-                if takes_lock { "BEGIN IMMEDIATE" } else { step.sql },
+                if takes_lock { self.locking_begin() } else { step.sql },
             );
             is_lost = sent.as_ref().is_err_and(|failed| is_lost_leader(failed, false));
             last = sent.map_err(Failed::into_error)?;

@@ -35,6 +35,7 @@ int db__open(struct db *db, sqlite3 **opened)
 	sqlite3 *conn = *opened = allocate(sizeof *conn);
 	open_pager(&conn->pager, db->vfs, db->filename);
 	conn->glue.conn = conn;
+	conn->glue.takes_early_locks = true;
 	conn->glue.file = glue_file_of(conn->pager.file);
 	return SQLITE_OK;
 }
@@ -166,6 +167,12 @@ bool glue_begins_with(sqlite3_stmt *stmt, const char *word)
 bool glue_statement_controls_transaction(sqlite3_stmt *stmt)
 {
 	return stmt->verb > SET;
+}
+
+/* The name stands in for the flag of OPEN, so that one session can have both kinds of transactions. */
+bool glue_statement_begins_immediate(sqlite3_stmt *stmt)
+{
+	return strcmp(stmt->sql, "BEGIN IMMEDIATE TRANSACTION ordinary") == 0;
 }
 
 struct glue_attempt_limits glue_statements_admit(struct glue_statements *state, sqlite3_stmt *stmt, bool is_behind, bool is_unlocked)

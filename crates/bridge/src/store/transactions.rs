@@ -259,7 +259,8 @@ extern "C" fn glue_file_base_state(file: &File) -> BaseState {
 unsafe extern "C" fn glue_file_fingerprint(file: &mut File, applied: u64, last: u64, words: *mut u64) {
     let found = or_fail_node(|| {
         let it = file.connection.fingerprint(applied, last);
-        [it.checksum, it.index, it.changed, it.has_lock.into()].map(u64::to_le)
+        let lock = u64::from(it.has_lock) | u64::from(it.is_early) << 1;
+        [it.checksum, it.index, it.changed, lock].map(u64::to_le)
     });
     // SAFETY: the caller's promise.
     unsafe { words.cast::<[u64; 4]>().write_unaligned(found) }

@@ -12,6 +12,8 @@ pub enum EarlyMode {
     Pipelined,
     /// The client withholds all results from the program until the commit has succeeded.
     Whole,
+    /// The base is delivered (`consensus::Deliveries`), so the program gets all results at once.
+    Ordinary,
 }
 
 #[repr(C)]
@@ -57,7 +59,7 @@ pub enum EarlyStep {
 /// Returns true if the base of such a transaction may be in a shared entry. That entry waits in the leader's memory and is lost
 /// with the leader, so no answer that reaches a program may depend on it.
 pub fn may_share(mode: EarlyMode) -> bool {
-    mode != EarlyMode::Pipelined
+    matches!(mode, EarlyMode::None | EarlyMode::Whole)
 }
 
 /// Decides whether a statement continues, waits for the base or is refused. Call it before the statement runs, and again before
@@ -66,7 +68,7 @@ pub fn next_step(mode: EarlyMode, base: BaseState, statement: EarlyStatement, ou
     let waits = match (outcome, statement) {
         (EarlyOutcome::NotRun, EarlyStatement::Other) => true,
         (EarlyOutcome::NotRun, EarlyStatement::Query) | (EarlyOutcome::Unchanged, EarlyStatement::Write) => {
-            mode != EarlyMode::Whole
+            mode == EarlyMode::Pipelined
         }
         (EarlyOutcome::Failed, _) => keeps("held_error"),
         (EarlyOutcome::Ended, _) => keeps("held_empty_commit"),

@@ -3,8 +3,9 @@
 //! docs/internals/adr/0022 explains why no holder reads old data. `keeps` names each rule that this argument needs.
 
 use super::cluster::{Cluster, LogState, record, record_mut};
+use super::deliveries::Deliveries;
 use super::lease::Lease;
-use super::messages::{GRANT, Message};
+use super::messages::{GRANT, Message, is_same_run};
 use super::promise::Promise;
 use super::timing::{LEASE_MS, covering, longest_lease};
 use crate::variation::keeps;
@@ -28,6 +29,10 @@ struct Holder {
     awaited: Option<(u64, u64)>,
     /// The time at which its past delays no longer count.
     excused_at: u64,
+    /// The number of the request for its last lease.
+    number: u64,
+    /// Until then another of its processes may have a lease too.
+    shared_until: u64,
 }
 
 impl Holder {
@@ -59,6 +64,8 @@ struct Request {
     received_at: u64,
     /// The first round of the leader's lease that begins after the request.
     round: u64,
+    /// The reads that have begun before the request must see this index.
+    shown: u64,
     /// Reads wait for the answer, so a short lease now is better than only a full one later.
     is_urgent: bool,
 }
@@ -77,7 +84,15 @@ impl Grants {
     }
 
     /// Queues a request for `next_grant`. `matched` is the last index that its sender has acknowledged.
-    pub(super) fn take_request(&mut self, from: u64, ask: Message, matched: u64, log: &LogState, round: u64, now: u64) {
+    pub(super) fn take_request(
+        &mut self,
+        from: u64,
+        ask: Message,
+        matched: u64,
+        log: &LogState,
+        (round, shown): (u64, u64),
+        now: u64,
+    ) {
         if self.holders.try_reserve(1).is_err() || self.pending.try_reserve(1).is_err() {
             return;
         }
@@ -100,6 +115,7 @@ impl Grants {
             length: if is_slow || has_lost_entries { 0 } else { ask.length() },
             received_at: now,
             round,
+            shown: if keeps("grant_after_shown") { shown } else { 0 },
             is_urgent: now >= holder.until,
         });
     }
@@ -109,10 +125,11 @@ impl Grants {
     }
 
     /// Returns the next grant and its receiver. A grant of no duration serves only the reads that began before its request.
-    pub fn next_grant(
+    pub(super) fn next_grant(
         &mut self,
         cluster: &Cluster,
         lease: &Lease,
+        deliveries: &Deliveries,
         promise: &mut Promise,
         log: &LogState,
         now: u64,
@@ -125,11 +142,18 @@ impl Grants {
             true => longest_lease(cluster.standing.election_timeout),
             false => 0,
         };
-        let (request, length) = self.next_answerable(cluster, lease, longest)?;
+        let (request, length) = self.next_answerable(cluster, lease, log, longest)?;
+        // Entries may have been shown since the request, and a read under the lease waits only for those that have arrived.
+        let known = deliveries.reported_by_run(request.from, request.number);
+        let lacks_shown = known.max(log.committed) < deliveries.shown() && keeps("lease_with_shown");
+        let length = if lacks_shown { 0 } else { length };
         if length > 0 {
             let until = now + covering(length);
             let holder = record_mut(&mut self.holders, request.from)?;
-            holder.until = holder.until.max(until);
+            if !is_same_run(holder.number, request.number) {
+                holder.shared_until = holder.until;
+            }
+            (holder.number, holder.until) = (request.number, holder.until.max(until));
             if keeps("leader_promise") {
                 promise.extend(until);
             }
@@ -139,10 +163,19 @@ impl Grants {
     }
 
     /// Returns a request that the voters' answers cover, and the duration of its lease.
-    fn next_answerable(&mut self, cluster: &Cluster, lease: &Lease, longest: u64) -> Option<(Request, u64)> {
+    fn next_answerable(
+        &mut self,
+        cluster: &Cluster,
+        lease: &Lease,
+        log: &LogState,
+        longest: u64,
+    ) -> Option<(Request, u64)> {
         // With that much the holder can renew in time. Waiting for more would take a round for each request.
         let enough = (lease.length(cluster) / 2).max(LEASE_MS * 3 / 4);
         for (place, request) in self.pending.iter_mut().enumerate() {
+            if log.committed < request.shown {
+                continue;
+            }
             let wanted = request.length.min(longest);
             let promised = match keeps("promised_majority") {
                 true => lease
@@ -167,6 +200,13 @@ impl Grants {
             .iter()
             .filter(move |(_, it)| now < it.until)
             .map(|(id, _)| *id)
+    }
+
+    /// Returns the number of a request of the holder's process, or None while several of its processes may have a lease.
+    pub(super) fn run_of(&self, id: u64, now: u64) -> Option<u64> {
+        record(&self.holders, id)
+            .filter(|it| now >= it.shared_until)
+            .map(|it| it.number)
     }
 
     /// Returns how far the holder `id` lets the leader commit, if a majority has stored `index` and the holder `matched`.

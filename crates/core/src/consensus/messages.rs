@@ -8,18 +8,27 @@ pub(super) const GRANT: u64 = 6;
 /// On a heartbeat connection, the leader asks for a promise, and a voter makes it.
 pub(super) const REQUEST: u64 = 7;
 pub(super) const PROMISE: u64 = 8;
+/// The leader asks for arrival reports, and a follower sends one.
+pub(super) const ARRIVAL_QUESTION: u64 = 14;
+pub(super) const ARRIVAL_REPORT: u64 = 15;
 
 pub(super) const NUMBER_BITS: u32 = 34;
 pub(super) const NUMBER_MASK: u64 = (1 << NUMBER_BITS) - 1;
 
-/// A message about a lease.
+/// Returns true if two numbers of a follower's lease requests come from one process. Each start draws its first number.
+pub(super) fn is_same_run(one: u64, other: u64) -> bool {
+    const NEAR: u64 = 256;
+    one.wrapping_sub(other).wrapping_add(NEAR) & NUMBER_MASK < 2 * NEAR
+}
+
+/// A message about a lease, or about the arrival of entries.
 #[derive(Clone, Copy, Debug, Default)]
 #[repr(C)]
 pub struct Message {
     /// 0: there is no message.
     pub kind: u64,
     pub term: u64,
-    /// The follower's last index in `ASK`, and the commit index in `GRANT`.
+    /// The follower's last index in `ASK` and `ARRIVAL_REPORT`, and the commit index in `GRANT`.
     pub index: u64,
     /// The lease's duration above the request's number.
     tag: u64,

@@ -5,11 +5,13 @@
 //! leader is replaced. `doubt` and `starts` keep a member that has lost data from voting (adr/0020). `grants` and
 //! `read_lease` let followers answer reads (adr/0022). `election` and `catch_up` replace Raft's fixed timeouts.
 //! `drain`, `writing_host` and `successor` plan changes of the leader, and `notices` saves messages about commits.
+//! `deliveries` lets a transaction begin before the commits ahead of it are durable.
 //!
 //! Times are in milliseconds, from a clock that keeps running while the process is stopped or the machine is suspended.
 
 mod catch_up;
 mod cluster;
+mod deliveries;
 mod doubt;
 mod drain;
 mod election;
@@ -33,13 +35,14 @@ mod writing_host;
 use crate::variation::keeps;
 pub use catch_up::{CatchUp, Sighting, Stage, kept_log_bytes};
 pub use cluster::{Cluster, LogState, Standing};
+pub use deliveries::Deliveries;
 pub use doubt::{Doubt, LogEnd, Question, Role, first_term, has_lost, is_question, leap, probe_number};
 pub use drain::{Drain, DrainStep, LONGEST_DRAIN_MS, OpenWork};
 pub use election::{Candidacy, Election, Step, VoteRequest};
 pub use grants::Grants;
 pub use heartbeat::{Beat, Heartbeat};
 pub use lease::{Lease, is_lease_request};
-use messages::{GRANT, PROMISE, REQUEST};
+use messages::{ARRIVAL_QUESTION, ARRIVAL_REPORT, GRANT, PROMISE, REQUEST};
 pub use messages::{Message, Outbox};
 pub use notices::Notices;
 pub use promise::Promise;
@@ -59,6 +62,7 @@ pub struct Rules {
     pub promise: Promise,
     pub grants: Grants,
     pub read_lease: ReadLease,
+    pub deliveries: Deliveries,
     pub outbox: Outbox,
     pub election: Election,
     pub heartbeat: Heartbeat,
@@ -103,6 +107,7 @@ impl Rules {
         }
         if before.term != standing.term {
             self.grants = Grants::default();
+            self.deliveries = Deliveries::default();
             self.read_lease.begin_term();
         }
         if new_voters || changed {
@@ -137,9 +142,22 @@ impl Rules {
     /// Takes a follower's request for a read lease. `matched` is the last index that the follower has acknowledged.
     pub fn receive_ask(&mut self, from: u64, ask: Message, matched: u64, log: &LogState, now: u64) {
         if self.cluster.leads() && ask.term == self.cluster.standing.term {
-            self.grants
-                .take_request(from, ask, matched, log, self.lease.next_round(), now);
+            let awaited = (self.lease.next_round(), self.deliveries.shown());
+            self.grants.take_request(from, ask, matched, log, awaited, now);
         }
+    }
+
+    /// Returns the next grant of a read lease, and its receiver.
+    pub fn next_grant(&mut self, log: &LogState, now: u64) -> Option<(u64, Message)> {
+        let (cluster, deliveries) = (&self.cluster, &self.deliveries);
+        self.grants
+            .next_grant(cluster, &self.lease, deliveries, &mut self.promise, log, now)
+    }
+
+    /// Returns an arrival report if one is due. The log's last entry must be of the current term.
+    pub fn next_report(&mut self, log: &LogState) -> Option<Message> {
+        let is_wanted = self.cluster.follows() && !log.forbids_leases && self.deliveries.is_asked_for(log.last);
+        is_wanted.then(|| self.read_lease.report_arrival(&self.cluster, log))?
     }
 
     /// Handles a message that needs no log, so that the heartbeat thread can call it. Returns the answer.
@@ -159,6 +177,10 @@ impl Rules {
                 self.lease.take_promise(from, message.number(), length);
                 self.lease.measure(&self.cluster, now);
             }
+            ARRIVAL_QUESTION if is_of_leader => self.deliveries.take_question(message),
+            ARRIVAL_REPORT if self.cluster.leads() && message.term == standing.term => {
+                self.deliveries.take_report(from, message);
+            }
             GRANT if is_of_leader => self.read_lease.take_grant(&self.cluster, message, now),
             _ => {}
         }
@@ -168,10 +190,19 @@ impl Rules {
     /// Returns for how many ms readers may take this node's applied state for the newest one, unless it handles an event.
     pub fn current_for(&mut self, log: &LogState, now: u64) -> u64 {
         match self.cluster.leads() {
+            true if log.applied < self.deliveries.shown() && keeps("shown_not_shared") => 0,
             // A follower may already serve an entry that the leader has committed and not yet applied.
             true if log.applied < log.committed => 0,
             true => self.lease.shared_for(&self.cluster, now),
             false => self.read_lease.current_for(&self.cluster, log, now),
+        }
+    }
+
+    /// Returns for how many ms each write that anybody has seen is in this node's log, or has at most the index that is the second value.
+    pub fn lease_for(&self, log: &LogState, now: u64) -> (u64, u64) {
+        match self.read_lease.needed(&self.cluster, log, 0, now) {
+            Some(granted) => (self.read_lease.shared_for(now), granted),
+            None => (self.lease.shared_for(&self.cluster, now), 0),
         }
     }
 

@@ -3,7 +3,7 @@
 //! `grants` is the leader's side (docs/internals/adr/0022).
 
 use super::cluster::{Cluster, LogState};
-use super::messages::{ASK, Message, NUMBER_MASK};
+use super::messages::{ARRIVAL_REPORT, ASK, Message, NUMBER_MASK};
 use super::timing::{LEASE_MS, RENEWED_MS, RoundTrips, UNSEEN_MS, longest_lease};
 use crate::variation::keeps;
 
@@ -53,6 +53,8 @@ pub struct ReadLease {
     until: u64,
     length: u64,
     index: u64,
+    /// The last entry whose arrival this node has reported in this term. A failed write removes it from the log again.
+    reported: u64,
     /// Reads have waited in vain for a grant, or for this index. Later ones do not wait until it has come.
     is_unanswered: bool,
     overdue: u64,
@@ -90,7 +92,15 @@ impl ReadLease {
             self.until = 0;
         }
         self.answered = self.sent;
-        (self.index, self.overdue, self.is_unanswered) = (0, 0, false);
+        (self.index, self.reported, self.overdue, self.is_unanswered) = (0, 0, 0, false);
+    }
+
+    /// Returns a report for the log's last entry, unless that has been reported.
+    pub(super) fn report_arrival(&mut self, cluster: &Cluster, log: &LogState) -> Option<Message> {
+        (log.last > self.reported).then(|| {
+            self.reported = log.last;
+            Message::new(ARRIVAL_REPORT, cluster.standing.term, log.last, self.sent, 0)
+        })
     }
 
     /// Returns the commit index of the current leader's last grant, or 0.
@@ -103,7 +113,9 @@ impl ReadLease {
     pub fn needed(&self, cluster: &Cluster, log: &LogState, last_change: u64, now: u64) -> Option<u64> {
         let granted = if keeps("granted_index") { self.index } else { 0 };
         let received = if keeps("received_entries") { last_change } else { 0 };
-        (cluster.follows() && !log.forbids_leases && now < self.until).then(|| granted.max(received).max(1))
+        let has_reported = log.last >= self.reported || !keeps("reported_entries");
+        let has_lease = cluster.follows() && !log.forbids_leases && has_reported && now < self.until;
+        has_lease.then(|| granted.max(received).max(1))
     }
 
     /// Returns for how many ms readers may take the applied state for the newest one, unless an entry arrives.
@@ -118,6 +130,11 @@ impl ReadLease {
             return 0;
         }
         self.current_at = now;
+        self.shared_for(now)
+    }
+
+    /// Returns for how many ms readers may rely on the lease without a request.
+    pub(super) fn shared_for(&self, now: u64) -> u64 {
         self.until
             .min(self.used_at.map_or(0, |time| time + UNSEEN_MS))
             .saturating_sub(now)

@@ -22,14 +22,7 @@ fn grant(leader: &mut Rules, follower: &mut Rules, now: u64, round_trip: u64) ->
     read(follower, now, now);
     let ask = follower.read_lease.next_request(&follower.cluster, &LOG, now).unwrap();
     leader.receive_ask(2, ask, 9, &LOG, now);
-    let Rules {
-        grants,
-        cluster,
-        lease,
-        promise,
-        ..
-    } = leader;
-    let (_, grant) = grants.next_grant(cluster, lease, promise, &LOG, now).unwrap();
+    let (_, grant) = leader.next_grant(&LOG, now).unwrap();
     follower.receive_message(1, grant, now + round_trip);
     grant.length()
 }

@@ -7,9 +7,11 @@ pub struct Fingerprint {
     pub checksum: u64,
     /// No commit in that content has a higher log index.
     pub index: u64,
-    /// The log index of the last applied commit, or 0 if that commit came with a snapshot.
+    /// The log index of the last commit, or 0 if that commit came with a snapshot.
     pub changed: u64,
     /// Whether the transaction has the write lock. Otherwise the fingerprint describes the applied state, which may
     /// still change.
     pub has_lock: bool,
+    /// Whether the transaction has an early lock, and the commits before it are not durable yet.
+    pub is_early: bool,
 }

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use super::Connection;
+use super::{BaseState, Connection};
 use crate::pages::Fingerprint;
 use crate::store::blocks::{Access, Blocks};
 use crate::store::database::View;
 use crate::store::fault::Wait;
 
 impl Connection {
-    /// Takes the indexes of the last applied entry and of the log's last entry. Never waits for the disk.
+    /// Takes the indexes of the last applied entry and of the last one that may belong to the base. Never waits for the disk.
     pub fn fingerprint(&mut self, applied: u64, last: u64) -> Fingerprint {
         let (blocks, loaded) = (&self.store.blocks, self.store.catalog.lock().contains);
         let newest = self.database.inner.lock().view(false);
@@ -18,15 +18,14 @@ impl Connection {
             Some(view) => *self.locked_checksum.get_or_insert_with(|| checksum_of(view, blocks)),
             None => checksum_of(&newest, blocks),
         };
-        let changed = newest.tree().root.changed;
+        let has_base = locked.is_some_and(|view| !view.pending.is_empty());
+        let changed = if has_base { last } else { newest.tree().root.changed };
         Fingerprint {
             checksum,
-            index: match locked {
-                Some(view) if !view.pending.is_empty() => last,
-                _ => applied,
-            },
+            index: if has_base { last } else { applied },
             changed: if changed > loaded { changed } else { 0 },
             has_lock: locked.is_some(),
+            is_early: has_base && self.base_state() != BaseState::Applied,
         }
     }
 }
