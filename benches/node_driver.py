@@ -20,8 +20,12 @@ SOURCES = TOP / "benches/languages"
 sys.path.insert(0, str(TOP / "tests"))
 from support import nodejs  # noqa: E402
 
-# The query's name in queries.js, its count in a round, the other program, and the highest ratio.
-CASES = {"by key": ("key", 2000, "C on a queue", 2.0), "1,000 rows": ("rows", 40, "better-sqlite3", 2.0)}
+# A title, the query's name in queries.js, its count in a round, the other program, and the highest ratio.
+CASES = [
+    ("by key", "key", 2000, "better-sqlite3", 3.0),
+    ("by key", "key", 2000, "C on a queue", 2.0),
+    ("1,000 rows", "rows", 40, "better-sqlite3", 2.0),
+]
 # The first rounds do not count, because the JIT compiler is still working.
 WARM_ROUNDS = 8
 
@@ -63,7 +67,7 @@ def main() -> int:
             for name, it in build(folder).items()
         }
         rows, figures = {}, []
-        for name, (query, count, other, target) in CASES.items():
+        for name, query, count, other, target in CASES:
             pair = programs["dqlitepy"], programs[other]
             rounds = [[run_round(it, query, count) for it in pair] for _ in range(WARM_ROUNDS + given.rounds)][WARM_ROUNDS:]
             ours, theirs = (statistics.median(times) for times in zip(*rounds, strict=True))

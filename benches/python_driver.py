@@ -132,6 +132,7 @@ LOADS: dict[str, tuple[int, float | None, Callable[[Subject], Run | None]]] = {
     "asyncio, by key (`sqlite3`: aiosqlite)": (100, 1.0, lambda it: it.by_key_in_task),
     "unmodified dqlitepy, by key": (200, None, Subject.by_key_unmodified),
 }
+WAITING, WAITING_TARGET = "asyncio / blocking, by key", 2.5
 
 
 def free_address() -> str:
@@ -212,6 +213,15 @@ def compare(subjects: dict[str, Subject], load: str, rounds: int) -> float:
     return ratio
 
 
+def compare_waiting(subject: Subject, rounds: int) -> float:
+    """Prints and returns the ratio of a read by key under asyncio to one with the blocking driver."""
+    pairs = [[microseconds(subject, run, 1000) for run in (subject.by_key_in_task, subject.by_key())] for _ in range(rounds)]
+    ratio = statistics.median(in_task / blocking for in_task, blocking in pairs)
+    in_task, blocking = map(statistics.median, zip(*pairs, strict=True))
+    print(f"\n{WAITING}: {ratio:.2f} ({in_task:.1f} us and {blocking:.1f} us)")
+    return ratio
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rounds", default=31, type=int)
@@ -224,7 +234,10 @@ def main() -> int:
         print_row("processor time", f"{NATIVE} / {SQLITE}", *subjects)
         print_row(*["---"] * (2 + len(subjects)))
         rows = {load: compare(subjects, load, given.rounds) for load in LOADS if given.only in load}
-    missed = [f"{load} (target: {target})" for load, ratio in rows.items() if (target := LOADS[load][1]) and ratio > target]
+        if given.only in WAITING:
+            rows[WAITING] = compare_waiting(subjects[NATIVE], given.rounds)
+    targets = {load: target for load, (_, target, _) in LOADS.items()} | {WAITING: WAITING_TARGET}
+    missed = [f"{load} (target: {target})" for load, ratio in rows.items() if (target := targets[load]) and ratio > target]
     if missed:
         print("\nMissed:", "; ".join(missed))
     return int(bool(missed))

@@ -40,7 +40,9 @@ int main(int count, char **arguments)
 			request.key = 1 + left % 1000;
 			int how = DQLITEPY_REQUEST_RUN | DQLITEPY_REQUEST_SHARED;
 			check(dqlitepy_queue_session_request(queue, 1, session, how, &request, sizeof request));
-			for (uint64_t found = 0; found == 0;) {
+			uint64_t found;
+			check(dqlitepy_queue_poll(queue, &done, 1, &found));
+			while (found == 0) {
 				poll(&ready, 1, -1);
 				check(dqlitepy_queue_poll(queue, &done, 1, &found));
 			}

@@ -316,7 +316,7 @@ export class Client extends Executor {
     const session = this.calls.take() ?? (await this.calls.acquire(signal));
     try {
       if (this.closed) throw closed();
-      return await session.request(how | SHARED, request, signal);
+      return await session.request(how | SHARED, request, signal, how === RUN);
     } finally {
       this.calls.release(session, true);
     }

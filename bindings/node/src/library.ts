@@ -1,5 +1,6 @@
 // Calls the C library. Whatever can wait runs on its queue, whose descriptor wakes the event loop.
 
+import { performance } from "node:perf_hooks";
 import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
 import { isMainThread } from "node:worker_threads";
@@ -15,6 +16,8 @@ const QUEUE_CAPACITY = 2 ** 20;
 // The layout of dqlitepy_completion.
 const [TOKEN, CODE, SQLITE_CODE, MESSAGE, HANDLE, TAIL, COMPLETION_SIZE] = [0, 8, 12, 16, 24, 48, 56];
 const COMPLETIONS = 64;
+/** For so long after a turn of the event loop, calls may return without another. */
+const SLICE_MS = 2;
 
 const library = koffi.load(fileURLToPath(new URL("../libdqlitepy.so.0", import.meta.url)));
 const declare = (declaration: string) => library.func(declaration.replaceAll("handle", "uint64_t"));
@@ -104,21 +107,33 @@ hooks?.add(koffi.node.env, hooks.closeQueue, queue);
 const pending = new Map<number, (completion: Completion) => void>();
 const [completions, count] = [Buffer.alloc(COMPLETIONS * COMPLETION_SIZE), Buffer.alloc(8)];
 let lastToken = 0;
+let sliceEnd = 0;
+
+function poll(): number {
+  check(C.poll(queue, completions, COMPLETIONS, count));
+  return count.readUInt32LE();
+}
+
+/** Reads the completion at this offset of the last poll, and frees its message. */
+function take(at: number): Completion {
+  const [code, message] = [completions.readInt32LE(at + CODE), completions.readBigUInt64LE(at + MESSAGE)];
+  const tail = completions.readUIntLE(at + TAIL, 6);
+  return {
+    code,
+    sqliteCode: completions.readInt32LE(at + SQLITE_CODE),
+    content: code === 0 ? takeBytes(message, tail) : takeText(message),
+    handle: completions.readBigUInt64LE(at + HANDLE),
+    tail,
+  };
+}
 
 function collect(): void {
-  check(C.poll(queue, completions, COMPLETIONS, count));
-  for (let at = 0; at < count.readUInt32LE() * COMPLETION_SIZE; at += COMPLETION_SIZE) {
-    const [token, tail] = [completions.readUIntLE(at + TOKEN, 6), completions.readUIntLE(at + TAIL, 6)];
-    const [code, message] = [completions.readInt32LE(at + CODE), completions.readBigUInt64LE(at + MESSAGE)];
-    pending.get(token)?.({
-      code,
-      sqliteCode: completions.readInt32LE(at + SQLITE_CODE),
-      content: code === 0 ? takeBytes(message, tail) : takeText(message),
-      handle: completions.readBigUInt64LE(at + HANDLE),
-      tail,
-    });
+  for (let at = 0, end = poll() * COMPLETION_SIZE; at < end; at += COMPLETION_SIZE) {
+    const token = completions.readUIntLE(at + TOKEN, 6);
+    pending.get(token)?.(take(at));
     pending.delete(token);
   }
+  sliceEnd = performance.now() + SLICE_MS;
   // Only a call that is under way keeps the process alive.
   if (pending.size === 0) poller.unref();
 }
@@ -151,11 +166,16 @@ export function onAbort(signal: AbortSignal | undefined, react: () => void): (()
   return () => all.delete(react);
 }
 
-/** Submits at once, so requests on a session run in the order of their calls. */
-function submit(send: (token: number) => number, signal?: AbortSignal): Promise<Completion> {
+/**
+ * Submits at once, so requests on a session run in the order of their calls. The library may answer a SELECT in that call, and
+ * `looksAtOnce` takes such an answer. No result of a transaction may be polled so early: its commit would then count as made with
+ * knowledge of a failure that nobody has awaited.
+ */
+function submit(send: (token: number) => number, signal?: AbortSignal, looksAtOnce = false): Completion | Promise<Completion> {
   signal?.throwIfAborted();
   const token = ++lastToken;
   check(send(token));
+  if (looksAtOnce && pending.size === 0 && performance.now() < sliceEnd && poll() === 1) return take(0);
   if (pending.size === 0) poller.ref();
   const done = new Promise<Completion>((resolve) => pending.set(token, resolve));
   return signal ? done.finally(onAbort(signal, () => C.cancel(queue, token))) : done;
@@ -177,6 +197,7 @@ export class Session {
   hasLostSettings = false;
 
   #isBound = false;
+  #hasRun = false;
 
   private constructor(
     private readonly handle: bigint,
@@ -189,11 +210,15 @@ export class Session {
     return new Session(succeeded(await submit((token) => C.open(queue, token, uri), signal), signal).handle, cluster);
   }
 
-  async request(how: number, request?: Request, signal?: AbortSignal): Promise<Buffer> {
+  /** `isSingle` says that the request is a statement outside transactions. */
+  async request(how: number, request?: Request, signal?: AbortSignal, isSingle = false): Promise<Buffer> {
     const send = (token: number) => C.request(queue, token, this.handle, how, request?.bytes ?? null, request?.size ?? 0);
     if (!this.#isBound && this.cluster.id) check(C.setUsedCluster(this.handle, this.cluster.id));
-    const done = await submit(send, signal);
-    if (!this.#isBound) this.#isBound = this.#shareCluster() && done.code === 0;
+    const submitted = submit(send, signal, isSingle && this.#hasRun);
+    const done = submitted instanceof Promise ? await submitted : submitted;
+    // A session learns its cluster by connecting, which an answer at once has not done.
+    if (!this.#isBound && done !== submitted) this.#isBound = this.#shareCluster() && done.code === 0;
+    this.#hasRun ||= done.code === 0;
     this.hasLostSettings ||= done.code === SETTINGS_LOST;
     return succeeded(done, signal).content as Buffer;
   }

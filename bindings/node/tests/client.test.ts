@@ -94,6 +94,25 @@ test("no state stays in a session, and each has the PRAGMAs", async () => {
   await assert.rejects((await fresh({ pragmas: { foreign_key: 1 } })).execute("SELECT 1"), /no PRAGMA foreign_key/);
 });
 
+test("short reads return without a turn of the event loop, and a loop of them lets timers run", async () => {
+  const db = await withTable();
+  await insert(db, 0);
+  let [streak, longest, timers] = [0, 0, 0];
+  const timer = setInterval(() => timers++, 1);
+  const ticker = async () => {
+    for (; timer.hasRef(); streak = 0) await setImmediate();
+  };
+  ticker();
+  for (let at = 0, value = 0; at < 8000; at++) {
+    if (at % 4000 === 0) await db.execute("UPDATE t SET a = ?", [++value]);
+    assert.equal((await db.execute("SELECT a FROM t WHERE rowid = ?", [1])).rows[0]?.a, value);
+    longest = Math.max(longest, ++streak);
+  }
+  clearInterval(timer.unref());
+  // A turn takes 2 ms, and a read takes more than a microsecond.
+  assert.ok(longest > 2 && longest < 2000 && timers > 2, `${longest} reads in one turn, ${timers} timers`);
+});
+
 test("a batch and a script apply all or nothing", async () => {
   const db = await withTable();
   const one = "INSERT INTO t VALUES (1)";

@@ -4,19 +4,33 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable
+import threading
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from contextvars import Context
 from ctypes import byref, c_int, c_uint64
 from functools import partial
 from operator import methodcaller
+from time import monotonic
 from typing import NamedTuple
 
 from libdqlitepy import errors
 from libdqlitepy._binding.closer import Closer
-from libdqlitepy._library import Completion, Handle, check, error_of, lib, taken
+from libdqlitepy._library import Completion, Handle, check, error_of, last_error, lib, taken
 
 OTHER_LOOP = "the connection is busy in another event loop; open a connection for each event loop that runs at the same time"
+
+_RESULTS = 16
+_SLICE_S = 0.002
+
+
+class _Slice(threading.local):
+    """The time until which queries may return without a turn of this thread's event loop. All its connections share it."""
+
+    end = 0.0
+
+
+_slice = _Slice()
 
 
 class Result(NamedTuple):
@@ -55,7 +69,8 @@ class Queue:
         self._handle, self._descriptor = handle.value, descriptor.value
         self._close = Closer(lib.dqlitepy_queue_close, self._handle)
         self._waiting: dict[int, _Pending] = {}
-        self._results, self._count = (Completion * 16)(), c_uint64()
+        self._results, self._count = (Completion * _RESULTS)(), c_uint64()
+        self._first = self._results[0]  # shares its memory
         self._token, self._process = 0, os.getpid()
         self._loop: asyncio.AbstractEventLoop | None = None  # of the waiting tasks
         self._watchers: set[asyncio.AbstractEventLoop] = set()
@@ -72,24 +87,57 @@ class Queue:
         If the task is cancelled, so is the request; `unwanted` closes what it gives all the same. With `runs_on` only
         the wait ends, and later requests on the session come after this one.
         """
+        loop = self._check_loop()
+        self._token += 1
+        check(function(self._handle, self._token, *arguments))
+        pending = self._waiting[self._token] = _Pending(loop)
+        self._loop = loop
+        return await self._wait(loop, self._token, pending, unwanted, runs_on)
+
+    def query(self, statement: int) -> int | Awaitable[Result]:
+        """Submits a query. Returns its rows if the library has answered at once, and otherwise what to await right away."""
+        if not self._handle or self._loop:
+            self._check_loop()
+        token = self._token = self._token + 1
+        if code := lib.dqlitepy_queue_statement_query(self._handle, token, statement):
+            raise last_error(code)
+        if code := lib.dqlitepy_queue_poll(self._handle, self._results, _RESULTS, self._count):
+            raise last_error(code)
+        first = self._first
+        if self._count.value == 1 and first.token == token and not first.code and monotonic() < _slice.end:
+            rows: int = first.handle
+            return rows
+        loop = self._loop = asyncio.get_running_loop()
+        pending = self._waiting[token] = _Pending(loop)
+        self._deliver(loop)
+        return self._wait(loop, token, pending, self.close_rows, False)
+
+    def _check_loop(self) -> asyncio.AbstractEventLoop:
+        """Returns the running loop, if it may submit a request."""
         if not self._handle:
             raise errors.ProgrammingError("the connection is closed")
         loop = asyncio.get_running_loop()
         if self._loop not in (None, loop):
             check(lib.dqlitepy_queue_fd(self._handle, byref(c_int())))  # in a forked child, this names the real cause
             raise errors.ProgrammingError(OTHER_LOOP)
-        self._token += 1
-        token = self._token
-        pending = _Pending(loop)
-        check(function(self._handle, token, *arguments))
-        self._waiting[token] = pending
-        self._loop = loop
-        if loop not in self._watchers:
+        return loop
+
+    async def _wait(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        token: int,
+        pending: _Pending,
+        unwanted: Callable[[int], object] | None,
+        runs_on: bool,
+    ) -> Result:
+        """Always gives the loop a turn, so that a series of quick queries stops neither timers nor other tasks."""
+        if not pending.has_ended and loop not in self._watchers:
             # An empty context, because the loop would keep the caller's context alive.
             Context().run(loop.add_reader, self._descriptor, self._take_results, loop)
             self._watchers.add(loop)
+        end = _slice.end
         try:
-            await pending.wakeup
+            await (asyncio.sleep(0) if pending.has_ended else pending.wakeup)
         except asyncio.CancelledError:
             if runs_on and token in self._waiting:
                 del self._waiting[token]
@@ -105,6 +153,8 @@ class Queue:
             if unwanted and isinstance(pending.outcome, Result) and pending.outcome.handle:
                 unwanted(pending.outcome.handle)
             raise
+        if _slice.end == end:  # otherwise another task has begun this turn's slice
+            _slice.end = monotonic() + _SLICE_S
         if isinstance(pending.outcome, Result):
             return pending.outcome
         raise pending.outcome
@@ -113,9 +163,12 @@ class Queue:
         if loop is not self._loop:
             self._leave(loop)
             return
-        results, count = self._results, self._count
-        check(lib.dqlitepy_queue_poll(self._handle, results, len(results), count))
-        for result in results[: count.value]:
+        check(lib.dqlitepy_queue_poll(self._handle, self._results, _RESULTS, self._count))
+        self._deliver(loop)
+
+    def _deliver(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Gives the results of the last poll to their tasks."""
+        for result in self._results[: self._count.value]:
             pending, message = self._waiting.pop(result.token, None), taken(result.message)
             if not pending:
                 continue
@@ -126,7 +179,8 @@ class Queue:
         if not self._waiting:
             self._loop = None
             # The task runs first, and often submits its next request. Watching anew would add a third to a short query.
-            loop.call_soon(self._leave, loop)
+            if self._watchers:
+                loop.call_soon(self._leave, loop)
 
     def _leave(self, loop: asyncio.AbstractEventLoop) -> None:
         """Ends the watch of a loop in which no task waits."""
