@@ -106,6 +106,16 @@ def test_the_connections_settings_apply(node, database, writer):
         assert next(plain) == [("2020-01-02", 1)]
 
 
+def test_a_restricted_connection_keeps_its_restriction(reader, writer):
+    sql = "SELECT count(*) > 0 FROM pragma_cell_size_check"
+    unrestricted = writer.watch(sql)
+    assert next(unrestricted) == [(1,)]
+    reader.restrict("read_only")
+    assert next(reader.watch("SELECT count(*) FROM t")) == [(2,)]
+    with pytest.raises(db.Error, match="not authorized"):
+        next(reader.watch(sql))
+
+
 def test_a_long_result_counts_whole_and_obeys_the_limit(reader, writer):
     writer.executemany("INSERT INTO other VALUES (?)", [[bytes(1000)]] * 300)
     watcher = reader.watch("SELECT a FROM other")

@@ -18,6 +18,7 @@ T = TypeVar("T")
 
 # The kernel may give a signal to any thread. The main thread is not woken then, and runs the handler only after its wait.
 _LONGEST_WAIT_S = 0.2
+_LONGEST_WAIT_OF_OTHERS_S = 3600  # a thousand threads that watch queries must not wake five times a second
 _STOP_AGAIN_S = 0.05
 
 
@@ -44,7 +45,8 @@ class Request:
         check(self.code)
         descriptor, deadline = c_int(), time.monotonic() + seconds
         check(lib.dqlitepy_queue_fd(self._queue, byref(descriptor)))
-        while not _is_readable(descriptor.value, min(max(deadline - time.monotonic(), 0), _LONGEST_WAIT_S)):
+        longest = _LONGEST_WAIT_S if threading.current_thread() is threading.main_thread() else _LONGEST_WAIT_OF_OTHERS_S
+        while not _is_readable(descriptor.value, min(max(deadline - time.monotonic(), 0), longest)):
             if time.monotonic() >= deadline:
                 return False
         return True
