@@ -41,10 +41,15 @@ fn main() {
     terminal::start_log();
     let invocation = invocation::parse();
     let has_timeout = invocation.has_timeout;
+    let runs_node = matches!(invocation.options.command, Some(Command::Serve(_) | Command::Run(_)));
     let code = dispatch(invocation).unwrap_or_else(|failure| {
         if !failure.is_closed() {
             let advice = if has_timeout { failure.timeout_advice() } else { "" };
-            terminal::report_error(&format!("{failure}{advice}"));
+            let may_be_stopped = failure.lacks_other_nodes() && !runs_node;
+            terminal::report_error(&match may_be_stopped.then(dqlitepy_connect::stopped_node).flatten() {
+                Some(stopped) => format!("{stopped}. The command's error: {failure}{advice}"),
+                None => format!("{failure}{advice}"),
+            });
         }
         failure.exit_code()
     });

@@ -72,6 +72,9 @@ pub fn status(options: Status, local: &[Finding]) -> Result<i32> {
             }
         }
         found.verdict.faults.extend(refusal);
+        if found.survey.leader.is_none() && watch.is_none() {
+            found.verdict.warnings.extend(connect::stopped_node());
+        }
         found.verdict.healthy = found.verdict.faults.is_empty();
         if watch.is_some() && io::stdout().is_terminal() && !cluster.json {
             // Moves the cursor to the upper left corner and clears the screen.

@@ -11,6 +11,7 @@ use super::certificate::choose_certificate;
 use super::list;
 use super::marker::Marker;
 use super::session::Connection;
+use super::stopped::note_directory;
 
 /// Resolves the CLUSTER argument to a client's address list (see `list`), and selects the certificate. The argument is a list of
 /// addresses, a data directory or the folder of `run` that contains it, a cluster.yaml or a marker.
@@ -44,6 +45,7 @@ pub fn prepare(cluster: &str, options: &Connect) -> Result<String> {
     } else {
         (cluster.to_owned(), None)
     };
+    dir.into_iter().for_each(note_directory);
     choose_certificate(options, dir, &addresses)?;
     Ok(addresses)
 }

@@ -14,6 +14,7 @@ use tempfile::NamedTempFile;
 use super::arguments::Connect;
 use super::certificate::choose_certificate;
 use super::list;
+use super::stopped::note_directory;
 
 pub struct Marker {
     /// The marker's path. Its folder contains no symbolic links, as in the path that SQLite gives the extension.
@@ -47,7 +48,13 @@ impl Marker {
             Err(_) if pinned.is_some() => None,
             stored => stored?,
         };
-        let addresses = list::with_addresses(&stored.unwrap_or_default(), &addresses);
+        let addresses = match (stored, &dir) {
+            // Only the directory names the node of a service.
+            (Some(stored), _) if self.get("address").is_none() => [&[&*stored], &addresses[..]].concat().join(","),
+            (None, Some(dir)) if addresses.is_empty() => dqlitepy::directory_cluster(dir)?,
+            (stored, _) => list::with_addresses(&stored.unwrap_or_default(), &addresses),
+        };
+        dir.iter().for_each(|dir| note_directory(dir.as_ref()));
         let mut options = options.clone();
         if options.cert.is_none() {
             [options.cert, options.ca] = ["tls_cert", "tls_ca"].map(|key| self.file(key));

@@ -11,6 +11,7 @@ mod manager;
 mod note;
 mod observer;
 mod options;
+mod record;
 mod secret;
 mod server;
 mod service;
@@ -43,6 +44,9 @@ const CHECK: Duration = Duration::from_secs(10);
 pub fn serve(options: &Serve) -> Result<i32> {
     sql::check(options)?;
     let mut server = Server::new(&options.directory, &options.node)?;
+    if options.node.service {
+        record::write(options.directory.as_ref());
+    }
     let events = events::listen(Arc::clone(&server.service))?;
     let mut port = None;
     let is_started = match server.start_with(|server| sql::bind(options, server).map(|it| port = it)) {

@@ -61,6 +61,9 @@ pub(crate) fn init(Init { given, setup }: Init, config: &Place) -> Result<i32> {
         checks::outside_folder(&settings, file)?;
     }
     host.complete(&mut settings)?;
+    if !settings.has("storage") && !settings.has("program") && gets_file_mode(&settings, config) {
+        settings.set("storage", "file");
+    }
     // After `uninit`, the data that has stayed still needs its secret.
     let dir = settings.directory().unwrap_or_default();
     let is_trusted = |path: &PathBuf| {
@@ -84,6 +87,16 @@ pub(crate) fn init(Init { given, setup }: Init, config: &Place) -> Result<i32> {
         },
     };
     host.install(&settings, &secrets, None)
+}
+
+/// Applies the default of `open` and `run`: a new cluster gets file mode, and an existing one keeps its mode. The setting also
+/// reaches the hosts that join.
+fn gets_file_mode(settings: &Settings, config: &Place) -> bool {
+    if let Ok(Some(earlier)) = config.read() {
+        return earlier.get("storage").is_some_and(|mode| mode == "file");
+    }
+    let dir = PathBuf::from(settings.directory().unwrap_or_default());
+    !dir.join("info.yaml").exists() || dir.join("pages").exists()
 }
 
 pub(crate) fn join(options: &Join, config: &Place) -> Result<i32> {

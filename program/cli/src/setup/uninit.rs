@@ -1,10 +1,12 @@
-//! Implements `uninit`, which undoes `init` or `join`. The files move into a folder beside the configuration, and none is deleted.
+//! Implements `uninit`, which undoes `init` or `join`. The files move into a folder beside the configuration, and only the
+//! service's record in the data directory is deleted.
 
 use std::path::{Path, PathBuf};
 
 use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_base::report;
 use dqlitepy_base::terminal::confirm;
+use dqlitepy_common::directory::{SERVICE_RECORD, is_owned_by_service};
 use dqlitepy_folder::utf8;
 use rustix::process::geteuid;
 
@@ -43,6 +45,9 @@ pub(crate) fn uninit(options: &Uninit, config: &Place) -> Result<i32> {
     let (dir, user) = (settings.directory(), User::find(&geteuid().as_raw().to_string())?);
     let (mut stop, mut moves) = (Plan::new(&user), Plan::new(&user));
     let target = folder(config, former_secrets(config).len() + 1);
+    if let Some(dir) = dir.as_deref().map(Path::new).filter(|dir| is_owned_by_service(dir)) {
+        moves.run(&["rm", "-f", utf8(&dir.join(SERVICE_RECORD))?]);
+    }
     moves.folder(&target);
     for file in &files {
         moves.run(&["mv", utf8(file)?, utf8(&target)?]);

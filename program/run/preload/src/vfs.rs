@@ -272,7 +272,7 @@ unsafe fn decide(
     // SAFETY: the name of a main database has parameters.
     let value = |key: &CStr| unsafe { text(api.uri_parameter(name, key.as_ptr())) };
     // A program may use the extension for another cluster.
-    if value(c"address").or(value(c"cluster")).is_some() {
+    if value(c"address").or(value(c"cluster")).or(value(c"dir")).is_some() {
         return Ok(None);
     }
     let given = Path::new(OsStr::from_bytes(given.to_bytes()));

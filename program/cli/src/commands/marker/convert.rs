@@ -106,7 +106,8 @@ fn state(path: &Path) -> [Option<(u64, u64, SystemTime)>; 3] {
 
 /// Starts the marker's node unless it runs. Also returns the lock by which the extension elects the process that runs it.
 fn start_node(options: &MarkerOptions, marker: &Marker, wait_ms: u32) -> Result<Option<(Node, File)>> {
-    let Some(dir) = marker.file("dir") else {
+    let is_ours = |dir: &String| marker.get("address").is_some() && !directory::is_owned_by_service(dir.as_ref());
+    let Some(dir) = marker.file("dir").filter(is_ours) else {
         return Ok(None);
     };
     if marker.get("cluster").is_none() && !Path::new(&dir).join("info.yaml").exists() {

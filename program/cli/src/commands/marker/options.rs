@@ -9,7 +9,7 @@ use dqlitepy_base::failure::{Failure, Result, file_failed};
 use dqlitepy_connect::{self as connect, Marker};
 
 #[derive(Args, Debug)]
-#[command(group = ArgGroup::new("nodes").args(["address", "cluster"]).required(true).multiple(true))]
+#[command(group = ArgGroup::new("nodes").args(["address", "cluster", "dir"]).required(true).multiple(true))]
 pub(crate) struct MarkerOptions {
     /// The path at which your program opens its database
     pub(super) file: PathBuf,
@@ -19,8 +19,8 @@ pub(crate) struct MarkerOptions {
     /// The address of this host's node [default: no node on this host]
     #[arg(long, requires = "dir")]
     address: Option<String>,
-    /// The data directory of this host's node
-    #[arg(long, requires = "address")]
+    /// The data directory of this host's node. Without --address, a service runs that node
+    #[arg(long, conflicts_with = "local_node")]
     dir: Option<PathBuf>,
     /// All members' addresses, with commas, in the same order on each host [default: the node is alone]
     #[arg(long, value_name = "ADDRESSES")]
