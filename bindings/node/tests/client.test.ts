@@ -97,20 +97,26 @@ test("no state stays in a session, and each has the PRAGMAs", async () => {
 test("short reads return without a turn of the event loop, and a loop of them lets timers run", async () => {
   const db = await withTable();
   await insert(db, 0);
-  let [streak, longest, timers] = [0, 0, 0];
-  const timer = setInterval(() => timers++, 1);
-  const ticker = async () => {
-    for (; timer.hasRef(); streak = 0) await setImmediate();
-  };
-  ticker();
-  for (let at = 0, value = 0; at < 8000; at++) {
-    if (at % 4000 === 0) await db.execute("UPDATE t SET a = ?", [++value]);
-    assert.equal((await db.execute("SELECT a FROM t WHERE rowid = ?", [1])).rows[0]?.a, value);
-    longest = Math.max(longest, ++streak);
+  const read = async () => (await db.execute("SELECT a FROM t WHERE rowid = ?", [1])).rows[0]?.a;
+  for (const value of [1, 2]) {
+    await db.execute("UPDATE t SET a = ?", [value]);
+    for (let [left, hasWaited] = [100_000, true]; hasWaited; left--) {
+      const turn = { hasPassed: false };
+      setImmediate().then(() => Object.assign(turn, { hasPassed: true }));
+      assert.deepEqual([await read(), left > 0], [value, true]);
+      hasWaited = turn.hasPassed;
+    }
   }
-  clearInterval(timer.unref());
-  // A turn takes 2 ms, and a read takes more than a microsecond.
-  assert.ok(longest > 2 && longest < 2000 && timers > 2, `${longest} reads in one turn, ${timers} timers`);
+  let [streak, longest] = [0, 0];
+  const timer = setInterval(() => (streak = 0), 1);
+  for (let left = 200; left > 0; left--) {
+    await read();
+    longest = Math.max(longest, ++streak);
+    // A millisecond of the program's own work.
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1);
+  }
+  clearInterval(timer);
+  assert.ok(longest <= 6, `${longest} reads between two timers`);
 });
 
 test("a batch and a script apply all or nothing", async () => {

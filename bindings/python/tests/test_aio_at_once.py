@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+import time
 
 import pytest
 
@@ -41,12 +42,14 @@ def test_a_loop_of_reads_lets_timers_and_tasks_run(steps, node, database):
                 seen.append(reads)
                 await asyncio.sleep(1e-9)  # unlike 0, this needs a timer
 
+        await at_once(lambda: connection.execute_fetchall(READ, (1,)))
         ticker = asyncio.create_task(tick())
-        for reads in range(1, 4001):  # noqa: B007
+        for reads in range(1, 201):  # noqa: B007
             assert await (await connection.execute(READ, (1,))).fetchone() == (7,)
+            time.sleep(0.001)  # the program's own work counts too
         ticker.cancel()
-        # A tick takes two turns of 2 ms, and a read takes more than 2 us.
-        assert 3 < max(b - a for a, b in itertools.pairwise([*seen, reads])) < 2000
+        # A tick takes two turns of 2 ms.
+        assert max(b - a for a, b in itertools.pairwise([*seen, reads])) <= 6
 
     run(node, database, test)
 
