@@ -6,7 +6,7 @@ import pytest
 from support import wait_until
 from support.storage import change, content, fill, stored
 
-DATA_MB, WRITTEN_MB = 130, 100
+DATA_MB, WRITTEN_MB = 100, 100
 
 
 @pytest.mark.long

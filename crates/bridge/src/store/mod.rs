@@ -92,14 +92,16 @@ impl Storage {
     ) -> Result<Arc<Self>> {
         const MOST_CACHED: u64 = 64 << 20;
         const MOST_UNSAVED: u64 = 32 << 20;
+        const MOST_EXTRA_UNSAVED: u64 = 32 << 20;
         let mut budget = Budget::new(address, limit);
+        let limit = budget.figures().limit.unwrap_or(u64::MAX);
+        let extra_unsaved = MOST_EXTRA_UNSAVED.min((limit / 20).saturating_sub(MOST_UNSAVED / 2));
         let is_in_files = mode.map_or_else(|| files::is_in_file_mode(dir), |mode| mode == StorageMode::File);
         let file = is_in_files.then(|| Arc::new(PageFile::new(dir).with_reserve(keeps_reserve)));
         let files = file.clone().map(|disk| {
-            let limit = budget.figures().limit.unwrap_or(u64::MAX);
             let (cache, most_unsaved) = (MOST_CACHED.min(limit / 16), MOST_UNSAVED.min(limit / 10));
             // The pages of a checkpoint stay in memory until it ends.
-            budget.keep_data_in_files(2 * cache + most_unsaved * 3 / 2);
+            budget.keep_data_in_files(2 * cache + most_unsaved * 3 / 2 + extra_unsaved);
             FileMode {
                 disk,
                 cache: cache as usize,
@@ -107,6 +109,7 @@ impl Storage {
             }
         });
         let store = Store::new(files).map_err(|_| crate::memory::none_for(4 << 20, "the first pages"))?;
+        store.allow_extra_unsaved(extra_unsaved as usize / crate::pages::PAGE_SIZE);
         Ok(Self::of_parts(store, budget, dir, file))
     }
 

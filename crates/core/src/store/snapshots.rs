@@ -77,7 +77,12 @@ impl Store {
     /// Returns true if the store must not apply log entries until a checkpoint has written the changed pages to disk. `unsaved`
     /// is the number of changed pages that are only in memory.
     pub(super) fn waits_for_checkpoint(&self, unsaved: usize) -> bool {
-        self.is_in_files() && unsaved >= self.most_unsaved && self.snapshots.is_behind.load(Relaxed)
+        // The pages of a failed checkpoint count again, and must not stop the entries that were admitted meanwhile.
+        let returned = || self.checkpoint_failure().map_or(0, |_| self.most_extra_unsaved());
+        self.is_in_files()
+            && unsaved >= self.most_unsaved
+            && self.snapshots.is_behind.load(Relaxed)
+            && unsaved - self.most_unsaved >= returned()
     }
 
     /// Returns true if a page counts as unsaved only once, however often it is written. While a checkpoint is pending or the disk
@@ -130,9 +135,9 @@ impl Store {
         is_owed || unsaved >= self.unsaved_limit() || shortens_log || (is_idle && (has_shrunk() || has_failed()))
     }
 
-    /// Returns the number of changed pages at which the store wants a checkpoint. As many again may change while it is written.
+    /// Returns the number of changed pages at which the store wants a checkpoint.
     pub fn unsaved_limit(&self) -> usize {
-        self.most_unsaved / 2
+        self.most_unsaved / 2 + self.extra_unsaved()
     }
 
     /// Returns the number of unused blocks that are worth giving back.

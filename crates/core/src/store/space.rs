@@ -16,8 +16,11 @@ use crate::pages::DiskState;
 use crate::variation::tunable;
 
 /// With this much space to spare (1 GiB), small writes rely on a measurement for the time `PLENTY_LASTS`.
-const PLENTY: usize = 1 << 18;
+pub(super) const PLENTY: usize = 1 << 18;
 const PLENTY_LASTS: Duration = Duration::from_millis(100);
+
+/// The reserve for more unsaved pages is this share of the data.
+const DATA_SHARE: usize = 8;
 
 /// The databases in which `dqlitepy run` must write to start its program, to delete a file and to purge it.
 const CATALOGS: [&[u8]; 2] = [b"dqlitepy-run", b"dqlitepy-instance"];
@@ -76,6 +79,9 @@ pub(super) fn missing_file() -> Fault {
 pub(super) struct Watch {
     plenty_until: Mutex<Option<Instant>>,
     spare: AtomicUsize,
+    /// The further pages that may wait for a checkpoint: as far as the memory allows, and as far as the reserve covers them now.
+    most_extra: AtomicUsize,
+    extra: AtomicUsize,
     is_tight: AtomicBool,
     is_full: AtomicBool,
     is_missing: AtomicBool,
@@ -114,6 +120,8 @@ impl Store {
         let (space, unsaved) = (disk.space()?, self.all_unsaved());
         let spare = space.available(Demand::Grows, unsaved);
         watch.spare.store(spare, Relaxed);
+        let covered = space.reserved.saturating_sub(space.full_reserve());
+        watch.extra.store(covered.min(self.wanted_extra()), Relaxed);
         *watch.plenty_until.lock() = (spare >= PLENTY).then(|| Instant::now() + PLENTY_LASTS);
         set(&watch.is_full, spare < segment() / 2);
         if !self.is_full() {
@@ -123,6 +131,28 @@ impl Store {
             self.owe_snapshots();
         }
         Some((space, unsaved))
+    }
+
+    /// Lets so many more pages wait for a checkpoint while the data is large and the disk has plenty of space. The reserve grows by
+    /// as much first, so that the checkpoint succeeds even if another program fills the disk.
+    pub fn allow_extra_unsaved(&self, pages: usize) {
+        self.watch.most_extra.store(pages, Relaxed);
+    }
+
+    pub(super) fn most_extra_unsaved(&self) -> usize {
+        self.watch.most_extra.load(Relaxed)
+    }
+
+    pub(super) fn extra_unsaved(&self) -> usize {
+        self.watch.extra.load(Relaxed)
+    }
+
+    fn wanted_extra(&self) -> usize {
+        if self.spare_blocks() < tunable(PLENTY) {
+            return 0;
+        }
+        let share = self.catalog.lock().pages as usize / DATA_SHARE;
+        (share / segment() * segment()).min(self.most_extra_unsaved())
     }
 
     /// Measures the disk, unless it had plenty of space a moment ago and `needed` is small.
@@ -252,13 +282,16 @@ impl Store {
         self.watch.is_majority_full.store(is_full, Relaxed);
     }
 
-    /// Refills the reserve as far as that leaves room for a log segment.
+    /// Refills the reserve as far as that leaves room for a log segment, and releases the part that no unsaved pages need.
     pub(super) fn refill_reserve(&self) {
-        if let (Some(file), Some((space, _))) = (&self.blocks.file, self.measure_disk()) {
-            let wanted = space
-                .full_reserve()
+        if let (Some(file), Some((space, unsaved))) = (&self.blocks.file, self.measure_disk()) {
+            let in_use = unsaved.saturating_sub(self.most_unsaved / 2);
+            let kept = in_use.min(space.reserved.saturating_sub(space.full_reserve()));
+            let wanted = (space.full_reserve() + self.wanted_extra().max(kept))
                 .min(space.reserved + space.free.saturating_sub(segment() + for_starts()));
-            if wanted > space.reserved && !self.watch.is_missing.load(Relaxed) {
+            // A file system may allocate a little more than was asked for.
+            let differs = wanted > space.reserved || wanted + segment() / 2 < space.reserved;
+            if differs && !self.watch.is_missing.load(Relaxed) {
                 file.disk.set_reserve(wanted);
             }
         }

@@ -12,9 +12,10 @@ const ENTRY_IN_MEMORY: u64 = 256;
 const TRIM_STEP: u64 = MB / 2;
 /// Less memory or disk than this is not worth a timer.
 const MUCH: u64 = 8 * MB;
-/// In file mode the log between two checkpoints is a share of the data, up to this size. A start loads and replays that log.
-const MOST_BETWEEN_CHECKPOINTS: u64 = 64 * MB;
-const DATA_SHARE: u64 = 4;
+/// In file mode the log between two checkpoints is a share of the data, within these bounds. A start loads and replays that log.
+const LEAST_BETWEEN_CHECKPOINTS: u64 = 16 * MB;
+const MOST_BETWEEN_CHECKPOINTS: u64 = 96 * MB;
+const DATA_SHARE: u64 = 3;
 /// The disk holds two such intervals, which must not take the room of a large transaction.
 const DISK_SHARE: u64 = 16;
 /// The log in memory is a share of the data, within these bounds.
@@ -113,7 +114,7 @@ impl Growth {
         let until_store_asks = log.saturating_mul(occasion.unsaved_limit) / occasion.unsaved.max(1);
         let affordable = (data / DATA_SHARE).min(occasion.spare_disk / DISK_SHARE).min(allowance);
         let longest = affordable.min(until_store_asks).min(MOST_BETWEEN_CHECKPOINTS);
-        longest.max(occasion.unsaved_limit) / SEGMENT * SEGMENT - LAST_ROOM
+        longest.max(occasion.unsaved_limit.min(LEAST_BETWEEN_CHECKPOINTS)) / SEGMENT * SEGMENT - LAST_ROOM
     }
 
     pub fn note_snapshot_begun(&mut self) {
@@ -209,15 +210,15 @@ mod tests {
     #[test]
     fn checkpoints_follow_the_data_as_far_as_memory_and_disk_allow() {
         const AMPLE: u64 = 1 << 20;
-        let by_data = [0, 30, 130, 300, AMPLE].map(|data| interval([data, AMPLE, AMPLE, 100, 0]));
-        assert_eq!(by_data, [16, 16, 32, 64, 64]);
+        let by_data = [0, 30, 100, 300, AMPLE].map(|data| interval([data, AMPLE, AMPLE, 100, 0]));
+        assert_eq!(by_data, [16, 16, 32, 96, 96]);
         let by_disk = [0, 300, 512].map(|spare| interval([AMPLE, spare, AMPLE, 100, 0]));
         assert_eq!(by_disk, [16, 16, 32]);
         let by_memory = [60, 200, 320, 512].map(|limit| interval([AMPLE, AMPLE, limit, 100, 0]));
         assert_eq!(by_memory, [3, 8, 16, 32]);
         let by_new_pages = [1, 2, 3].map(|rewrites| interval([AMPLE, AMPLE, AMPLE, rewrites, 0]));
         assert_eq!(by_new_pages, [16, 32, 48]);
-        assert_eq!(interval([AMPLE, AMPLE, AMPLE, 100, u64::MAX]), 64);
+        assert_eq!(interval([AMPLE, AMPLE, AMPLE, 100, u64::MAX]), 96);
     }
 
     #[test]

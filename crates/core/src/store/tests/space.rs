@@ -13,7 +13,7 @@ use super::world::check_space;
 use super::writers::write;
 use crate::pages::DiskState;
 use crate::store::words::Reader;
-use crate::store::{Connection, Demand, Fault, Need, Result, draw, node, snapshots};
+use crate::store::{Connection, Demand, Disk, Fault, Need, Result, draw, node, snapshots};
 use crate::variation::LOWERED;
 
 const SEGMENT: usize = 64;
@@ -44,6 +44,12 @@ impl Host {
             log,
             log_blocks: 0,
         }
+    }
+
+    /// Returns a host that begins no checkpoint for some thousand pages, unless its disk is tight.
+    fn with_much_memory(capacity: usize) -> Self {
+        let mut hosts = (0..100).map(|_| Self::new(Some(capacity)));
+        hosts.find(|it| it.member.store.unsaved_limit() > 3000).unwrap()
     }
 
     fn commit(&mut self, database: usize, writes: &Writes) {
@@ -103,7 +109,7 @@ impl Host {
 #[test]
 fn unsaved_pages_count_once_unless_the_disk_is_tight() {
     for_seeds(5, &["checkpoint"], |_| {
-        let (mut host, mut changed) = (Host::new(Some(10_000)), HashSet::new());
+        let (mut host, mut changed) = (Host::with_much_memory(10_000), HashSet::new());
         host.commit(0, &pages(300, 2..=300));
         host.checkpoint();
         for _ in 0..100 {
@@ -120,9 +126,41 @@ fn unsaved_pages_count_once_unless_the_disk_is_tight() {
         host.checkpoint();
         host.member.directory.0.lock().foreign = host.free() - SEGMENT;
         host.member.store.disk_state();
-        (0..SEGMENT / 4).for_each(|_| host.commit(0, &pages(300, 2..=2)));
-        assert_eq!(host.member.store.unsaved(), SEGMENT / 2);
-        assert!(host.member.store.wants_snapshot(false));
+        (0..5).for_each(|_| host.commit(0, &pages(300, 2..=2)));
+        assert_eq!(host.member.store.unsaved(), 5 * 2);
+    });
+}
+
+#[test]
+fn the_reserve_covers_the_further_unsaved_pages_of_large_data() {
+    for_seeds(1, &[], |_| {
+        let mut host = Host::with_much_memory(20_000);
+        LOWERED.with_borrow_mut(|it| it.push((crate::store::space::PLENTY, 5000)));
+        let (store, directory) = (Arc::clone(&host.member.store), Arc::clone(&host.member.directory));
+        let usual = store.unsaved_limit();
+        let measure = || {
+            store.disk_state();
+            (
+                store.unsaved_limit() - usual,
+                directory.space().unwrap().reserved / SEGMENT,
+            )
+        };
+        store.allow_extra_unsaved(2 * SEGMENT);
+        host.commit(0, &pages(2000, 2..=2000));
+        assert_eq!(measure(), (0, 4));
+        host.checkpoint();
+        assert_eq!(measure(), (2 * SEGMENT, 6));
+        // Another program fills the disk, and only the larger reserve has room for these pages.
+        host.commit(0, &pages(2300, 2001..=2300));
+        directory.0.lock().foreign = host.free();
+        assert_eq!(measure(), (0, 6));
+        host.checkpoint();
+        directory.0.lock().foreign = 0;
+        host.checkpoint();
+        assert_eq!(measure(), (2 * SEGMENT, 6));
+        directory.0.lock().foreign = host.free() - 3000;
+        host.checkpoint();
+        assert_eq!(measure(), (0, 4));
     });
 }
 
