@@ -8,6 +8,7 @@ It needs `make shell` and a C compiler.
 
 import argparse
 import ctypes
+import os
 import statistics
 import subprocess
 import sys
@@ -41,9 +42,14 @@ def build(folder: str) -> ctypes.CDLL:
 
 
 def rate(calls: ctypes.CDLL, sessions: list[ctypes.c_void_p], reads: int) -> float:
+    def read(session: ctypes.c_void_p, processor: int) -> int:
+        # The kernel may leave two new threads on one processor for longer than a round.
+        os.sched_setaffinity(0, {processor})
+        return int(calls.repeat(session, READ, 0, reads))
+
     with ThreadPoolExecutor(len(sessions)) as threads:
         began = time.perf_counter()
-        rows = sum(threads.map(lambda session: calls.repeat(session, READ, 0, reads), sessions))
+        rows = sum(threads.map(read, sessions, os.sched_getaffinity(0)))
         return float(rows / (time.perf_counter() - began))
 
 

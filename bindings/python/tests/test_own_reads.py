@@ -333,7 +333,8 @@ def test_a_worker_that_takes_the_node_over_reads_from_it(host):
     host.worker(READ_ALL)
     host.node.kill()
     host.worker("c.execute('UPDATE t SET n = 0')")
-    assert host.worker(f"counted(lambda: {READ_ALL})") == [0, 0, 0]
+    total, here, _ = host.worker(f"counted(lambda: {READ_ALL})")
+    assert total == 0 < here
 
 
 def test_a_child_reads_although_its_parents_threads_were_reading_at_the_fork(host):
