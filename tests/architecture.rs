@@ -55,7 +55,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
         ],
     ),
     ("handle", &["queue", "node", "client", "db", "extension"]),
-    ("queue", &["open", "node", "client", "db", "net"]),
+    ("queue", &["open", "node", "client", "db", "net", "statements"]),
     (
         "node",
         &[
