@@ -103,9 +103,11 @@ fn look_at_node(connection: &mut Connection, target: &Target, deadline: Instant)
         *reads += 1;
         return Ok(());
     }
-    let is_allowed = match is_in_process {
+    // A session that has connected during its process's takeover reaches the node through the socket.
+    let is_shared = connector.shared_node() == Some(&address);
+    let is_allowed = match is_in_process || (is_shared && connector.runs_node()) {
         true => pool::allows_attempts(&address),
-        false => connector.shared_node() == Some(&address) && !connector.runs_node(),
+        false => is_shared,
     };
     let conn = connection.conn()?;
     if is_allowed && is_in_process {
@@ -147,7 +149,8 @@ pub(super) fn try_read(
         &session.target,
         Request::Query { db: 0, stmt: 0, params },
     );
-    let (size, (Effort::Usual { deadline: end } | Effort::AtOnce { until: end })) = (query.room(), effort);
+    let (Effort::Usual { deadline: end } | Effort::AtOnce { until: end }) = effort;
+    let size = query.room();
     if !connection.is_open() || sql.len() + size > LARGEST_ROW as usize || began >= end || target.wake.check().is_err()
     {
         return Ok(None);
