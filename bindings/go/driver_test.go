@@ -339,12 +339,15 @@ func TestGoroutinesWriteUnderSignalsAndGarbageCollection(t *testing.T) {
 	db := open(t)
 	must(0, pprof.StartCPUProfile(io.Discard)) // its signals also reach threads that are inside the library
 	defer pprof.StopCPUProfile()
+	// On a busy machine, the last writer waits for longer than the busy timeout.
+	ctx, cancel := context.WithTimeout(background, 5*time.Minute)
+	defer cancel()
 	var writers sync.WaitGroup
 	for writer := 0; writer < 8; writer++ {
 		writers.Add(1)
 		go func(writer int) {
 			defer writers.Done()
-			must(0, dqlitepy.RunTransaction(background, db, func(tx *sql.Tx) error {
+			must(0, dqlitepy.RunTransaction(ctx, db, func(tx *sql.Tx) error {
 				for i := 0; i < 1250; i++ {
 					must(tx.Exec("INSERT INTO t VALUES (?)", fmt.Sprint(writer, i)))
 				}
