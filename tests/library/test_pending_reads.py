@@ -1,4 +1,4 @@
-"""A read on a follower's host passes the pending entries that touch none of its pages. tests/cluster/test_pending_storm.py adds faults."""
+"""A read on a follower's host passes the pending entries that touch none of its pages."""
 
 import itertools
 import select
@@ -17,7 +17,8 @@ CREATE INDEX by_n ON calm (n); ANALYZE calm;
 """
 READER = """
 c = connect('app.db')
-def attempts(): return sum(float(it.split()[-1]) for it in db.metrics().splitlines() if it.startswith('dqlitepy_worker_reads_total'))
+def attempts():
+    return sum(float(it.split()[-1]) for it in db.metrics().splitlines() if it.startswith('dqlitepy_worker_reads_total'))
 def is_answered_here(table):
     before = attempts()
     assert c.execute(f'SELECT n FROM {table} WHERE id = 1').fetchall()
