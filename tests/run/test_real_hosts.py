@@ -1,7 +1,10 @@
 """The manual's commands on hosts with a real systemd, our Debian packages and rootless Podman."""
 
+import os
 import re
 import shlex
+import shutil
+import textwrap
 
 import pytest
 import yaml
@@ -246,3 +249,98 @@ def test_the_kubernetes_recipe_keeps_its_data_when_all_pods_are_replaced(lab, co
             )
         for host in container_hosts:
             podman(host, "rm", "--force", "--time=0", "--volumes", "pod")
+
+
+def indented(page, title):
+    """Returns the indented blocks of a section."""
+    section = (ROOT / page).read_text().split(f"\n## {title}\n")[1].split("\n## ")[0]
+    return [textwrap.dedent(it) for it in re.findall(r"(?<=\n\n)(?:    .*\n)+", confirmed(section))]
+
+
+NOTES = """
+import http.server, sys, libdqlitepy
+
+db = libdqlitepy.open(sys.argv[1])
+
+class Notes(http.server.BaseHTTPRequestHandler):
+    def do_POST(self):
+        with db.transaction() as tx:
+            tx.execute("CREATE TABLE IF NOT EXISTS note (text)")
+            tx.execute("INSERT INTO note VALUES (?)", [self.path[1:]])
+        self.send_response(200)
+        self.end_headers()
+        self.wfile.write(" ".join(text for (text,) in db.execute("SELECT text FROM note")).encode())
+
+http.server.HTTPServer(("127.0.0.1", 8080), Notes).serve_forever()
+"""
+
+
+def test_an_application_attaches_to_the_service_of_first_steps(lab):
+    first, second, third = hosts = lab.add(1, 2, 3)
+    init, join, url = indented("docs/using/getting-started.md", "7. Production")
+    shutil.copytree(ROOT / "bindings/python/libdqlitepy", lab.shared / "python/libdqlitepy")
+    (lab.shared / "python/notes.py").write_text(NOTES)
+    lab.shared.chmod(0o755)
+
+    def start(host, url):
+        host.sh(f"systemd-run -u notes --uid=app python3 /shared/python/notes.py '{url.strip()}'")
+        eventually(lambda: ":8080" in host.sh("ss -ltn"), lambda: host.sh("journalctl -u notes"))
+
+    def write(*writers):
+        for host in writers:
+            lab.uploads.add(name := os.urandom(8).hex())
+            shown = host.sh(f"curl -sfm 60 -X POST 127.0.0.1:8080/{name} || journalctl -u notes -n 30")
+            assert set(shown.split()) == lab.uploads, shown
+
+    def check(host):
+        status = lambda: host.sh("dqlitepy status --check && echo passed", check=False)  # noqa: E731
+        eventually(lambda: (shown := status()).count(" voter ") == 3 and "passed" in shown, status)
+
+    for host in hosts:
+        host.sh("useradd -u 1000 app")
+        start(host, url)
+        assert host.sh("ls /var/lib | grep dqlitepy", check=False) == ""
+    for host in hosts:
+        host.sh(init if host is first else join)
+    write(*hosts)
+    check(first)
+    for host in hosts:
+        host.sh("cd /var/lib/dqlitepy/node; test -f pages -a -d open-0 -a -f owned-by-service")
+        assert "@dqlitepy-workers/" in host.sh("ss -x")
+    assert "app.db" in first.sh("dqlitepy backup --list")
+
+    # A broken deploy on two hosts, and then a restart of each node.
+    for host in (first, second):
+        host.sh("systemctl stop notes")
+    write(third)
+    for host in (first, second):
+        start(host, url)
+    for host in hosts:
+        host.sh("systemctl stop dqlitepy")
+        write(*hosts)
+        host.sh("systemctl start dqlitepy")
+        check(host)
+
+    first.sh(*manual("Rotate the secret"))
+    for host in hosts:
+        check(host)
+        host.sh("systemctl restart dqlitepy")
+        write(*hosts)
+
+    certify, call = indented("docs/using/service.md", "Other users")
+    first.sh("useradd other\n" + certify.replace("app:", "other:"))
+
+    def as_other(call):
+        code = f"import libdqlitepy\ndb = {call.strip()}\nprint(*db.execute('SELECT count(*) FROM note').fetchone())"
+        return first.sh(f"cd /shared/python; runuser -u other -- python3 -c {shlex.quote(code)}", check=False)
+
+    assert as_other(call) == f"{len(lab.uploads)}\n"
+    assert "run this process as the service's user" in as_other(f"libdqlitepy.open({url.strip()!r})")
+
+    # Back to embedding.
+    check(first)
+    third.sh("systemctl stop notes; dqlitepy uninit --yes")
+    start(third, f"{url.strip()}&address=10.0.0.3:9001&cluster=10.0.0.1:9001,10.0.0.2:9001,10.0.0.3:9001")
+    write(*hosts)
+    check(first)
+    assert "python3" in third.sh("ss -ltnp 'sport = 9001'")
