@@ -21,7 +21,7 @@ use crate::sys;
 const MOST_RUNNERS: usize = 4;
 /// Each change that gives no watcher new rows delays the next question to the leader by this much more, up to `LONGEST_PAUSE`.
 /// Otherwise a stream of unrelated commits would wake each watching process for each commit.
-const PAUSE_STEP: Duration = Duration::from_micros(250);
+const PAUSE_STEP: Duration = Duration::from_millis(1);
 const LONGEST_PAUSE: Duration = Duration::from_millis(10);
 
 /// The hubs that have watchers.
