@@ -191,7 +191,7 @@ impl Default for Options {
             snapshots: None,
             block_size: None,
             caller_threads: true,
-            early_locks: false,
+            early_locks: true,
             sessions: monitoring::Limits::default(),
             extensions: Extensions::default(),
             bootstrap: Bootstrap::default(),

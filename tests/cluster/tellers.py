@@ -61,7 +61,9 @@ class Branch:
     def work(self, form, rng):
         with closing(self.connect(form)) as db:
             while not self.stops.is_set():
-                self.serve(db, form, rng.choice([*["transfer"] * 10, "checked", "undone", "read", *QUESTIONS]), rng)
+                self.serve(
+                    db, form, rng.choice([*["transfer"] * 10, *["checked"] * 4, "undone", "read", "looked", *QUESTIONS]), rng
+                )
 
     def lose_lease(self, form, seed):
         """Commits under a fence while its lease is released."""
@@ -108,6 +110,7 @@ class Branch:
             "checked": [(VIEW, ()), *transfer],
             "undone": [*transfer, (VIOLATE, (1, "opening"))],
             "read": [(VIEW, ())],
+            "looked": [(VIEW, ())],
             "audit": [(VIEW, ()), (COUNT, (0, ""))],
             "violate": [(VIOLATE, asked)],
             "count": [(COUNT, asked)],
@@ -121,10 +124,9 @@ class Branch:
                 db.execute("BEGIN" if kind == "read" else "BEGIN IMMEDIATE")
                 for sql, values in statements:
                     self.note(tag, sql, db.execute(sql, values))
-                # After a failover, a replay does not compare what another connection has read.
-                if self.is_calm and kind == "transfer" and rng.random() < 0.3:
+                if (self.is_calm or form == "plain") and kind == "transfer" and rng.random() < 0.3:
                     self.record(tag, second=self.db.execute(VIEW).fetchall()[0])
-                db.execute("COMMIT")
+                db.execute("ROLLBACK" if kind == "looked" else "COMMIT")
             self.commits += kind == "transfer"
         return ending["outcome"]
 

@@ -5,15 +5,18 @@ Every answer is compared with the final ledger. tellers.py is the program of its
 
 import errno
 import json
+import os
 import random
+import signal
 from collections import Counter, defaultdict
 from contextlib import ExitStack, closing, suppress
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 from run.distant import Program
 from support import ROOT, wait_until
-from support.releases import EARLIER, needs_earlier
+from support.releases import EARLIER, also_mixed, needs_earlier
 from support.seeds import chosen_seed
 from support.slow_flush import SlowFlush
 from support.slow_links import SlowLinks, why_no_slow_links
@@ -34,6 +37,7 @@ class Bank:
         self.failing = faulty_disk(work, (ROOT / "tests/support/failing_calls.c").read_text())["LD_PRELOAD"]
         self.programs, self.old_hosts = {}, ()
         self.victims = []  # the host that each round's fault has hit
+        self.blackouts = set()  # the rounds in which all hosts have lost power
 
     def open(self, old_hosts=()):
         self.old_hosts = old_hosts
@@ -49,6 +53,7 @@ class Bank:
             variables["LD_PRELOAD"] += f" {self.failing}"
             if host in self.old_hosts:
                 variables["DQLITEPY_LIBRARY"] = EARLIER
+                variables["PYTHONPATH"] = f"{Path(EARLIER).with_name('python')}:{os.environ['PYTHONPATH']}"
             place = SimpleNamespace(folder=self.work, command=lambda *words, host=host: [*self.net.enter(host), *words])
             self.programs[host] = program = Program(place, attached=False, **variables)
             self.stack.enter_context(program.process)
@@ -65,7 +70,8 @@ class Bank:
 
     def start_tellers(self, hosts, forms, is_calm=False):
         for host in hosts:
-            chosen = ORDINARY if host in self.old_hosts and forms else forms
+            is_old = host in self.old_hosts and forms
+            chosen = ([it for it in forms if it in ORDINARY] or ORDINARY) if is_old else forms
             self.programs[host](f"branch.start({len(self.victims) - 1}, {chosen}, {self.rng.random()}, {is_calm})")
 
     def await_commits(self, hosts, count=8):
@@ -83,7 +89,7 @@ class Bank:
         self.victims.append(None if fault == "fence" else leader)
         self.net.shape(rtt=2)
         self.flush.set(self.rng.choice([5, 20, 60]))
-        # Each ordinary transaction waits until no commit is pending. Without ordinary ones, long chains of pending commits form.
+        # The extension waits until no commit is pending. Without it, long chains of pending commits form.
         forms = forms or 2 * EARLY + self.rng.choice([EARLY, ORDINARY])
         if fault == "doomed":
             self.start_tellers([leader], [])
@@ -102,6 +108,28 @@ class Bank:
         self.programs[leader].process.wait()
         self.await_commits(others)
         self.start(leader)
+
+    def stop(self, leader, others):
+        self.programs[leader]("branch.stops.set(); branch.finish(); branch.db.close()")
+        self.kill(leader, others)
+
+    def freeze(self, leader, others):
+        self.programs[leader].process.send_signal(signal.SIGSTOP)
+        self.await_commits(others)
+        self.programs[leader].process.send_signal(signal.SIGCONT)
+
+    def power(self, leader, others):
+        """The slow disks write after their delay, so each host loses the entries that it was flushing."""
+        self.blackouts.add(len(self.victims) - 1)
+        for program in self.programs.values():
+            program.process.kill()
+        for program in self.programs.values():
+            program.process.wait()
+        self.start(*HOSTS)
+
+    def full_follower(self, leader, others):
+        self.victims[-1] = others[0]
+        self.full(others[0], [leader, others[1]])
 
     def cut(self, leader, others):
         self.net.partition(others)
@@ -138,6 +166,8 @@ class Bank:
             with suppress(json.JSONDecodeError):  # a kill may cut a line off
                 tag, facts = json.loads(line)
                 calls[tag].update(facts, tag=tag)
+        for call in calls.values():
+            call["was_cut_short"] = call["round"] in self.blackouts and call.get("outcome") not in ("ok", "violated")
         print(sorted(Counter((it["form"], it.get("outcome", "killed")) for it in calls.values()).items()))
         assert list(anomalies(ledger, last, calls)) == []
         failed = [it for it in calls.values() if "error" in it and it["kind"] != "fenced"]
@@ -168,7 +198,9 @@ def anomalies(ledger, last, calls):
 def rules(call, views, places, acknowledged):
     """`acknowledged` is the last entry whose commit had returned when the call began."""
     kind, outcome, place = call["kind"], call.get("outcome", "unknown"), places.get(call["tag"])
-    seen = [call[name] for name in ("view", "second") if name in call]
+    # After a power loss of all hosts, a writing transaction that has not ended well may have seen a lost commit.
+    is_excused = call["was_cut_short"] and kind != "read"
+    seen = [call[name] for name in (["second"] if is_excused else ["view", "second"]) if name in call]
     for view in seen:
         yield "rows are committed", view == views.get(view[0])
         yield "rows are fresh", view[0] >= acknowledged
@@ -178,7 +210,8 @@ def rules(call, views, places, acknowledged):
         yield "a commit has its rowid and count", (call["rowid"], call["count"]) == (place, 2)
         yield "the lock's holder sees all earlier commits", all(view[0] + 1 == place for view in seen)
     yield "only a constraint is violated", outcome != ("ok" if kind == "undone" else "violated") or kind == "violate"
-    if kind in ("violate", "count") and outcome in ("ok", "violated"):
+    has_final_count = call["form"] == "plain" and "count" in call and not is_excused
+    if kind in ("violate", "count") and (outcome in ("ok", "violated") or has_final_count):
         number, tag = call["asked"]
         if outcome == "violated" or call.get("count"):
             yield "an error or a count comes from a committed entry", places.get(tag) == number
@@ -212,10 +245,37 @@ def test_healthy_hosts_lose_at_most_two_transactions_in_36_failovers(bank):
 
 
 @pytest.mark.long
+def test_ordinary_transactions_under_each_fault(bank):
+    bank.open()
+    for fault in ("kill", "freeze", "cut", "power", "full", "full_follower", "stop", "kill", "power"):
+        bank.round(fault, 4 * ["plain"])
+    bank.check()
+
+
+@pytest.mark.long
+@also_mixed
+def test_ordinary_transactions_through_36_kills_and_stops(bank, earlier):
+    """The earlier release runs on all hosts, and shows that the bound is its own too."""
+    bank.open(old_hosts=HOSTS if earlier else ())
+    for fault in 18 * ["kill", "stop"]:
+        bank.round(fault, 4 * ["plain"])
+    assert len(bank.check()) <= 2
+
+
+@pytest.mark.long
 def test_each_fault_in_each_mix(bank):
     bank.open()
     for fault in 4 * ["doomed", "fence", "full", "kill", "cut"]:
         bank.round(fault)
+    bank.check()
+
+
+@pytest.mark.long
+@needs_earlier
+def test_ordinary_transactions_with_a_member_of_an_earlier_release(bank):
+    bank.open(old_hosts=[1])
+    for fault in ("kill", "freeze", "cut", "power", "full_follower", "kill"):
+        bank.round(fault, 4 * ["plain"])
     bank.check()
 
 

@@ -92,7 +92,7 @@ pub struct ServerOptions {
     /// Serve a status page, /metrics, /livez, /healthz, /readyz and /active by HTTP: a port, which listens on loopback only, or an address
     #[arg(long, value_name = "PORT", env = "DQLITEPY_HTTP", value_parser = listening_address)]
     pub http: Option<String>,
-    /// For service managers: wait until the host has its IP address, and exit with 78 if the address was changed or the cluster replaced
+    /// For service managers: wait until the host has its IP address, and exit with 78 if the address was changed or the cluster replaced. With serve, applications then never start this directory's node
     #[arg(long, env = "DQLITEPY_SERVICE", value_parser = clap::builder::BoolishValueParser::new())]
     pub service: bool,
     #[command(flatten)]
@@ -134,6 +134,10 @@ pub struct ServerOptions {
     #[arg(long, value_name = "SWITCH", env = "DQLITEPY_CALLER_THREADS", help_heading = FURTHER)]
     #[arg(value_parser = switch)]
     caller_threads: Option<bool>,
+    /// Whether the leader grants the write lock before earlier commits are durable [default: yes]
+    #[arg(long, value_name = "SWITCH", env = "DQLITEPY_EARLY_LOCKS", help_heading = FURTHER)]
+    #[arg(value_parser = switch)]
+    early_locks: Option<bool>,
 }
 
 impl ServerOptions {
@@ -179,6 +183,7 @@ impl ServerOptions {
             ("snapshot_compression", text(self.snapshot_compression)),
             ("block_size", text(self.block_size)),
             ("caller_threads", text(self.caller_threads)),
+            ("early_locks", text(self.early_locks)),
         ];
         all.into_iter().filter_map(|(key, value)| Some((key, value?)))
     }
