@@ -81,6 +81,7 @@ def test_a_process_starts_before_the_service_and_reads_as_a_worker(origin, serve
     assert app(COUNT) == 1
 
 
+@pytest.mark.long
 def test_each_interface_attaches_and_none_starts_the_node_of_a_service(origin, server):
     pytest.importorskip("sqlalchemy")
     start(server)
@@ -129,6 +130,7 @@ def test_a_setting_without_effect_is_refused(keys, message):
     assert os.listdir() == []
 
 
+@pytest.mark.long
 def test_a_copy_of_a_lone_directory_does_not_lead_to_the_original(origin, server):
     start(server)
     ok("--create", server.dir, "app.db", "CREATE TABLE t (a)")
