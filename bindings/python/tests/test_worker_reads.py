@@ -81,13 +81,13 @@ def test_a_read_sees_each_write_that_another_host_has_acknowledged(processes):
 def test_the_metrics_of_the_node_count_the_reads_of_all_workers(tmp_path, address):
     name = "node_worker_reads_total"
     with closing(Interpreter()) as origin:
-        runner, *workers = processes = [origin.fork() for _ in range(3)]
+        runner, *_ = processes = [origin.fork() for _ in range(3)]
         for process in processes:
             process(f"c = db.open('app', dir={str(tmp_path)!r}, address={address!r}, autocommit=True)")
         runner("c.executescript('CREATE TABLE t (id INTEGER PRIMARY KEY, n); INSERT INTO t VALUES (1, 0)')")
         for process in processes:
             process(f"sum({READ} for _ in range({READS}))")
-        own = [metric_values(it("db.metrics()"), "worker_reads_total")[0] for it in workers]
+        own = [metric_values(it("db.metrics()"), "worker_reads_total")[0] for it in processes]
         assert all(own)
 
         def totals():

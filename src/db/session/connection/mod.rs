@@ -124,7 +124,9 @@ pub(super) struct WorkerState {
 #[derive(Clone, Copy)]
 pub(super) enum Beside {
     /// The node has answered so many reads that could have been attempts.
-    Unknown { reads: u8 },
+    Unknown {
+        reads: u8,
+    },
     HostsNode(WorkerTerms),
     OtherNode,
 }
@@ -182,7 +184,11 @@ impl Connection {
                     0
                 }
                 | if seeks_leader {
-                    OPEN_WRITER | OPEN_EARLY_LOCKS | OPEN_MARKS_ROWIDS | (u64::from(*idle_lock_ms) << 8) | (waited_ms << 32)
+                    OPEN_WRITER
+                        | OPEN_EARLY_LOCKS
+                        | OPEN_MARKS_ROWIDS
+                        | (u64::from(*idle_lock_ms) << 8)
+                        | (waited_ms << 32)
                 } else {
                     OPEN_LOCAL
                 },
