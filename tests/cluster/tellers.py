@@ -38,7 +38,7 @@ class Branch:
         self.file = os.open("answers", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
         self.db, self.stops, self.has_entered = self.connect("plain"), threading.Event(), threading.Event()
         self.newest = (1, "opening")  # the latest entry of a teller here, which may never be committed
-        self.round, self.commits, self.is_calm = None, 0, False
+        self.round, self.commits, self.reads_beside = None, 0, False
         libdqlitepy.register_vfs()
 
     def connect(self, form):
@@ -48,8 +48,8 @@ class Branch:
         options = {"autocommit": True, "timeout": 120, "busy_timeout": 60, "pipelined_commits": form == "pipelined"}
         return libdqlitepy.open("bank", sticky_leader=True, **self.keys, **options)
 
-    def start(self, number, forms, seed, is_calm):
-        self.round, self.is_calm = number, is_calm
+    def start(self, number, forms, seed, reads_beside):
+        self.round, self.reads_beside = number, reads_beside
         self.stops.clear()
         for at, form in enumerate(forms):
             self.jobs.append(self.pool.submit(self.work, form, random.Random(f"{seed} {self.host} {at}")))
@@ -124,7 +124,7 @@ class Branch:
                 db.execute("BEGIN" if kind == "read" else "BEGIN IMMEDIATE")
                 for sql, values in statements:
                     self.note(tag, sql, db.execute(sql, values))
-                if (self.is_calm or form == "plain") and kind == "transfer" and rng.random() < 0.3:
+                if self.reads_beside and kind == "transfer" and rng.random() < 0.3:
                     self.record(tag, second=self.db.execute(VIEW).fetchall()[0])
                 db.execute("ROLLBACK" if kind == "looked" else "COMMIT")
             self.commits += kind == "transfer"

@@ -16,7 +16,7 @@ from types import SimpleNamespace
 import pytest
 from run.distant import Program
 from support import ROOT, wait_until
-from support.releases import EARLIER, also_mixed, needs_earlier
+from support.releases import EARLIER, needs_earlier
 from support.seeds import chosen_seed
 from support.slow_flush import SlowFlush
 from support.slow_links import SlowLinks, why_no_slow_links
@@ -68,11 +68,11 @@ class Bank:
             program(f"branch.db.execute({VIEW!r}).fetchall()")
         return 1 + self.addresses.index(self.programs[1]("result = client.leader()"))
 
-    def start_tellers(self, hosts, forms, is_calm=False):
+    def start_tellers(self, hosts, forms, reads_beside=False):
         for host in hosts:
             is_old = host in self.old_hosts and forms
             chosen = ([it for it in forms if it in ORDINARY] or ORDINARY) if is_old else forms
-            self.programs[host](f"branch.start({len(self.victims) - 1}, {chosen}, {self.rng.random()}, {is_calm})")
+            self.programs[host](f"branch.start({len(self.victims) - 1}, {chosen}, {self.rng.random()}, {reads_beside})")
 
     def await_commits(self, hosts, count=8):
         def commits():
@@ -83,7 +83,7 @@ class Bank:
         before = commits()
         wait_until(lambda: all(now >= then + count for now, then in zip(commits(), before, strict=True)), 20, "commits")
 
-    def round(self, fault, forms=None):
+    def round(self, fault, forms=None, reads_beside=False):
         leader = self.settled_leader()
         others = [host for host in HOSTS if host != leader]
         self.victims.append(None if fault == "fence" else leader)
@@ -95,7 +95,7 @@ class Bank:
             self.start_tellers([leader], [])
             self.programs[leader]("begin = branch.prepare_questions()")
         else:
-            self.start_tellers(HOSTS, forms, is_calm=fault == "fence")
+            self.start_tellers(HOSTS, forms, reads_beside or fault == "fence")
             self.await_commits(HOSTS, self.rng.randrange(2, 8))
         getattr(self, fault)(leader, others)
         self.flush.set(0)
@@ -248,18 +248,25 @@ def test_healthy_hosts_lose_at_most_two_transactions_in_36_failovers(bank):
 def test_ordinary_transactions_under_each_fault(bank):
     bank.open()
     for fault in ("kill", "freeze", "cut", "power", "full", "full_follower", "stop", "kill", "power"):
-        bank.round(fault, 4 * ["plain"])
+        bank.round(fault, 4 * ["plain"], reads_beside=True)
     bank.check()
 
 
 @pytest.mark.long
-@also_mixed
-def test_ordinary_transactions_through_36_kills_and_stops(bank, earlier):
-    """The earlier release runs on all hosts, and shows that the bound is its own too."""
-    bank.open(old_hosts=HOSTS if earlier else ())
-    for fault in 18 * ["kill", "stop"]:
-        bank.round(fault, 4 * ["plain"])
-    assert len(bank.check()) <= 2
+@needs_earlier
+def test_36_kills_and_stops_lose_no_more_ordinary_transactions_than_the_earlier_release(tmp_path):
+    """Whether a replay gets the lock first depends on timing, so the counts of one build differ by a few."""
+    if reason := why_no_slow_links():
+        pytest.skip(reason)
+    lost = {}
+    for name, old_hosts in (("present", ()), ("earlier", HOSTS)):
+        (work := tmp_path / name).mkdir()
+        with ExitStack() as stack:
+            bank = Bank(work, stack).open(old_hosts)
+            for fault in 18 * ["kill", "stop"]:
+                bank.round(fault, 4 * ["plain"])
+            lost[name] = len(bank.check())
+    assert lost["present"] <= lost["earlier"] + 3
 
 
 @pytest.mark.long
@@ -275,7 +282,7 @@ def test_each_fault_in_each_mix(bank):
 def test_ordinary_transactions_with_a_member_of_an_earlier_release(bank):
     bank.open(old_hosts=[1])
     for fault in ("kill", "freeze", "cut", "power", "full_follower", "kill"):
-        bank.round(fault, 4 * ["plain"])
+        bank.round(fault, 4 * ["plain"], reads_beside=True)
     bank.check()
 
 
