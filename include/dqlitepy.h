@@ -2502,9 +2502,9 @@ int dqlitepy_session_exec_writes(dqlitepy_handle session,
  * failure has rolled back, the statements that were submitted until then fail with DQLITEPY_SQL + 4, up to the next ROLLBACK.
  *
  * A short SELECT may be answered in the call that submits it, if its session has no transaction, no unfinished request and no
- * running call, and this process has the pages. That call waits for nothing, and leaves the statement to a thread after 1 ms. A
- * queue spends at most 2 ms in this way between two polls. The result arrives like any other, so poll right after submitting, and
- * return to the event loop regularly.
+ * running call, and this process has the pages and has compiled the text. That call waits for nothing, and leaves the statement to
+ * a thread after 1 ms. A queue spends at most 2 ms in this way between two polls. The result arrives like any other, so poll right
+ * after submitting, and return to the event loop regularly.
  *
  * All functions dqlitepy_queue_session_..., dqlitepy_queue_statement_... and dqlitepy_queue_rows_... copy their arguments, do
  * not block, and return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_FULL, DQLITEPY_SHUTDOWN (the queue was
@@ -2771,6 +2771,23 @@ int dqlitepy_queue_statement_query(dqlitepy_handle queue,
                                    dqlitepy_handle statement);
 
 /**
+ * As dqlitepy_queue_statement_query, but returns the rows if the call answers the query itself and no other result waits in the
+ * queue. The request then has no result in the queue, and the call counts as a poll. This saves three system calls.
+ *
+ * @param queue the queue
+ * @param token is returned with the result, if that arrives through the queue
+ * @param statement the statement
+ * @param rows_out receives the rows, which the caller closes; 0 on failure, and if the result arrives through the queue
+ * @note Does not block.
+ * @return as described for dqlitepy_queue_open
+ * @since 0.11.0
+ */
+int dqlitepy_queue_statement_query_direct(dqlitepy_handle queue,
+                                          uint64_t token,
+                                          dqlitepy_handle statement,
+                                          dqlitepy_handle *rows_out);
+
+/**
  * Queues an asynchronous dqlitepy_statement_exec_batch. This consumes the parameter sets added with
  * dqlitepy_statement_add_batch.
  *
@@ -2927,6 +2944,32 @@ int dqlitepy_queue_session_request(dqlitepy_handle queue,
                                    int how,
                                    const void *request,
                                    uint64_t size);
+
+/**
+ * As dqlitepy_queue_session_request, but copies the answer to `room` if the call answers the request itself, the whole answer fits,
+ * and no other result waits in the queue. The request then has no result in the queue, and the call counts as a poll.
+ *
+ * @param queue the queue
+ * @param token is returned with the result, if that arrives through the queue
+ * @param session the session
+ * @param how as for dqlitepy_session_request
+ * @param request as for dqlitepy_session_request
+ * @param size the number of bytes
+ * @param room after DQLITEPY_OK, holds the answer's size in 8 bytes, little-endian, and then the answer. The size is 0 if the result
+ *   arrives through the queue
+ * @param room_size the bytes of `room`, 8 or more
+ * @note Does not block.
+ * @return as described for dqlitepy_queue_open
+ * @since 0.11.0
+ */
+int dqlitepy_queue_session_request_direct(dqlitepy_handle queue,
+                                          uint64_t token,
+                                          dqlitepy_handle session,
+                                          int how,
+                                          const void *request,
+                                          uint64_t size,
+                                          void *room,
+                                          uint64_t room_size);
 
 /**
  * Queues an asynchronous dqlitepy_open. The result's `handle` is the new session.

@@ -244,6 +244,7 @@ int dqlitepy_queue_session_exec_batch(dqlitepy_handle queue, uint64_t token, dql
 int dqlitepy_queue_session_prepare(dqlitepy_handle queue, uint64_t token, dqlitepy_handle session, const char *sql, int64_t sql_size);
 int dqlitepy_queue_statement_exec(dqlitepy_handle queue, uint64_t token, dqlitepy_handle statement);
 int dqlitepy_queue_statement_query(dqlitepy_handle queue, uint64_t token, dqlitepy_handle statement);
+int dqlitepy_queue_statement_query_direct(dqlitepy_handle queue, uint64_t token, dqlitepy_handle statement, dqlitepy_handle *rows_out);
 int dqlitepy_queue_statement_exec_batch(dqlitepy_handle queue, uint64_t token, dqlitepy_handle statement);
 int dqlitepy_queue_session_run_whole(dqlitepy_handle queue, uint64_t token, dqlitepy_handle session, const dqlitepy_handle *statements, uint64_t count);
 int dqlitepy_rows_next_result(dqlitepy_handle rows, dqlitepy_handle *next_out);
@@ -254,6 +255,7 @@ int dqlitepy_rows_answer(dqlitepy_handle rows, uint64_t number, dqlitepy_complet
 int dqlitepy_session_cancel(dqlitepy_handle session, uint64_t number);
 int dqlitepy_session_may_repeat(dqlitepy_handle session, unsigned int attempts, uint64_t elapsed_ms, int *repeat_out);
 int dqlitepy_queue_session_request(dqlitepy_handle queue, uint64_t token, dqlitepy_handle session, int how, const void *request, uint64_t size);
+int dqlitepy_queue_session_request_direct(dqlitepy_handle queue, uint64_t token, dqlitepy_handle session, int how, const void *request, uint64_t size, void *room, uint64_t room_size);
 int dqlitepy_queue_session_open_uri(dqlitepy_handle queue, uint64_t token, const char *uri);
 int dqlitepy_absolute_uri(const char *uri, char **uri_out);
 int sqlite3_dqlitepy_init(void *connection, char **message_out, const void *api);

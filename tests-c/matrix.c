@@ -224,6 +224,8 @@ static const struct callee {
 	CALLEE(queue_session_open_uri, "iqUR"),
 	CALLEE(absolute_uri, "iRT"),
 	CALLEE(queue_session_request, "iqUeJQZ"),
+	CALLEE(queue_session_request_direct, "iqUeJQZwZ"),
+	CALLEE(queue_statement_query_direct, "iqUmH"),
 	CALLEE(session_request, "ieUJQZA"),
 	CALLEE(rows_answer, "irUA"),
 	CALLEE(session_cancel, "ieU"),

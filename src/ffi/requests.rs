@@ -8,7 +8,7 @@ use crate::error::{Error, Result};
 use crate::ffi::guard::{check_memory, guard, guard_always_on, guard_on, with};
 use crate::ffi::queue::{complete, submit};
 use crate::ffi::{alloc, args, dqlitepy_completion, dqlitepy_handle, object};
-use crate::queue::{Outcome, Work};
+use crate::queue::{Outcome, Queue, Work};
 use crate::{memory, open};
 
 /// Action of a request: runs its single entry.
@@ -187,13 +187,65 @@ pub unsafe extern "C" fn dqlitepy_queue_session_request(
     guard_on([queue, session], || {
         // SAFETY: the caller's promise.
         let (how, request) = (manner(how)?, unsafe { args::bytes(request, size, "request") }?);
-        submit(queue, token, || {
-            Ok(Work::Request(
-                object(session)?,
-                how,
-                memory::copy(request, "a request")?,
-            ))
-        })
+        submit(queue, token, || work_of(session, how, request))
+    })
+}
+
+fn work_of(session: dqlitepy_handle, how: Manner, request: &[u8]) -> Result<Work> {
+    let session = object(session)?;
+    Ok(Work::Request(session, how, memory::copy(request, "a request")?))
+}
+
+/// As dqlitepy_queue_session_request, but copies the answer to `room` if the call answers the request itself, the whole answer fits,
+/// and no other result waits in the queue. The request then has no result in the queue, and the call counts as a poll.
+///
+/// @param queue the queue
+/// @param token is returned with the result, if that arrives through the queue
+/// @param session the session
+/// @param how as for dqlitepy_session_request
+/// @param request as for dqlitepy_session_request
+/// @param size the number of bytes
+/// @param room after DQLITEPY_OK, holds the answer's size in 8 bytes, little-endian, and then the answer. The size is 0 if the result
+///   arrives through the queue
+/// @param room_size the bytes of `room`, 8 or more
+/// @note Does not block.
+/// @return as described for dqlitepy_queue_open
+/// @since 0.11.0
+///
+/// # Safety
+/// `request` is NULL or has `size` readable bytes. `room` is NULL or has `room_size` writable bytes, outside the request.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_queue_session_request_direct(
+    queue: dqlitepy_handle,
+    token: u64,
+    session: dqlitepy_handle,
+    how: c_int,
+    request: *const c_void,
+    size: u64,
+    room: *mut c_void,
+    room_size: u64,
+) -> c_int {
+    guard_on([queue, session], || {
+        // SAFETY: the caller's promise.
+        let (how, request) = (manner(how)?, unsafe { args::bytes(request, size, "request") }?);
+        // SAFETY: the caller's promise.
+        let room = unsafe { args::places(room.cast::<u8>(), room_size, "room") }?;
+        let Some(most) = room.len().checked_sub(size_of::<u64>()) else {
+            return Err(Error::invalid("room has less than the 8 bytes of an answer's size"));
+        };
+        let fits = |it: &Outcome| matches!(it, Outcome::Answer(it) if it.rest.is_none() && it.bytes.len() <= most);
+        let place = object::<Queue>(queue)?.reserve()?;
+        let answer = match place.submit_direct(token, work_of(session, how, request)?, fits)? {
+            Some(Outcome::Answer(answer)) => answer.bytes,
+            _ => Vec::new(),
+        };
+        for (place, byte) in room
+            .iter_mut()
+            .zip((answer.len() as u64).to_le_bytes().iter().chain(&answer))
+        {
+            place.write(*byte);
+        }
+        Ok(())
     })
 }
 

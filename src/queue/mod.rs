@@ -327,7 +327,18 @@ impl QueueState {
 
 impl Place {
     /// Submits a request into this reserved slot. Its result will carry `token`, by which the caller identifies it.
-    pub(crate) fn submit(mut self, token: u64, work: Work) -> Result<()> {
+    pub(crate) fn submit(self, token: u64, work: Work) -> Result<()> {
+        self.submit_direct(token, work, |_| false).map(drop)
+    }
+
+    /// As `submit`, but returns an outcome that is there at once, if `is_wanted` accepts it and no other result precedes it. That
+    /// counts as a poll, and saves the descriptor's system calls.
+    pub(crate) fn submit_direct(
+        mut self,
+        token: u64,
+        work: Work,
+        is_wanted: impl FnOnce(&Outcome) -> bool,
+    ) -> Result<Option<Outcome>> {
         let answered = (self.0.as_ref()).and_then(|queue| work.try_at_once(|bound| queue.attempt(bound)));
         let Some(queue) = self.0.take() else {
             return Err(closed());
@@ -338,8 +349,12 @@ impl Place {
             if state.closed {
                 return Err(closed());
             }
+            if state.done.is_empty() && is_wanted(&outcome) {
+                state.budget.note_poll();
+                return Ok(Some(outcome));
+            }
             queue.put(&mut state, token, Ok(outcome), Unpolled::default());
-            return Ok(());
+            return Ok(None);
         }
         let id = IDS.fetch_add(1, Ordering::SeqCst);
         let request = Request {
@@ -358,12 +373,12 @@ impl Place {
         state.pending.insert(id, pending);
         drop(state);
         let Err((error, request)) = POOL.get().0.push(request) else {
-            return Ok(());
+            return Ok(None);
         };
         if request.work.closes() {
             // Its handle is gone already, so it is done all the same: here.
             request.run();
-            return Ok(());
+            return Ok(None);
         }
         queue.forget(&mut queue.state.lock(), id);
         Err(error)

@@ -5,7 +5,7 @@ import select
 import struct
 import threading
 from contextlib import ExitStack, closing
-from ctypes import POINTER, byref, c_char_p, c_int, c_uint64, cast, string_at
+from ctypes import POINTER, byref, c_char_p, c_int, c_uint64, cast, create_string_buffer, string_at
 from dataclasses import dataclass, field
 
 import libdqlitepy
@@ -25,6 +25,11 @@ FORMS = ["text", "values", "request"]
 
 def immediate_reads():
     return max(metric_values(libdqlitepy.metrics(), "immediate_reads_total"))
+
+
+def request_for(key):
+    request = struct.pack(f"<I{len(READ)}sIBq", len(READ), READ.encode(), 1, 1, key)
+    return request, c_uint64(len(request))
 
 
 class Queue:
@@ -52,8 +57,20 @@ class Queue:
             return self.query(db, READ.replace("?", str(key)))
         if form == "values":
             return self.query(db, READ, (Value * 1)(Value(type=1, integer=key)))
-        request = struct.pack(f"<I{len(READ)}sIBq", len(READ), READ.encode(), 1, 1, key)
-        return self.submit(lib.dqlitepy_queue_session_request, db, 0, request, c_uint64(len(request)))
+        return self.submit(lib.dqlitepy_queue_session_request, db, 0, *request_for(key))
+
+    def read_direct(self, db, form, room=256):
+        """Returns the value of key 1, or None if it arrives through the queue."""
+        if form == "request":
+            answer = create_string_buffer(b"?" * room)
+            self.submit(lib.dqlitepy_queue_session_request_direct, db, 0, *request_for(1), answer, c_uint64(room))
+            (size,) = struct.unpack_from("<Q", answer)
+            assert answer.raw[8 + size :] == b"?" * (room - 8 - size) + b"\0"
+            return struct.unpack_from("<q", answer, size)[0] if size else None
+        self.token += 1
+        statement = db._statements[READ].handle  # its last run has bound the key
+        first = _steps.read_queued(self.handle.value, self.token, statement, Handle(), 0)
+        return None if first == 0 else first[2][0][0]
 
     def is_ready(self, seconds=0):
         return bool(select.select([self.descriptor.value], [], [], seconds)[0])
@@ -113,6 +130,38 @@ def sessions(leader):
 @pytest.mark.parametrize("form", FORMS)
 def test_each_form_of_a_query_is_answered_at_once(sessions, queues, form):
     queues[0].read_at_once(sessions[0], form)
+
+
+@pytest.mark.parametrize("form", ["statement", "request"])
+def test_a_direct_answer_bypasses_the_queue_but_overtakes_no_result(sessions, queues, form):
+    db, queue = sessions[0], queues[0]
+    db.execute("UPDATE t SET v = 7 WHERE id = 1")
+    db.execute(READ, (1,))
+
+    def are_direct():
+        """Longer series would fail on a busy machine, where some attempts run out of time."""
+        for _ in range(100):
+            if (value := queue.read_direct(db, form)) is None:
+                assert queue.next() == (0, 7)
+                return False
+            assert value == 7 and not queue.is_ready()
+        return True
+
+    assert any(are_direct() for _ in range(10_000)) and queue.poll() is None
+    earlier = queue.read(sessions[1], 0)
+    assert queue.is_ready(60) and queue.read_direct(db, form) is None
+    assert [queue.is_ready(60) and queue.poll() for _ in range(2)] == [(earlier, 0, 0), (earlier + 1, 0, 7)]
+
+
+def test_an_answer_without_room_arrives_through_the_queue(sessions, queues):
+    db, queue, rooms = sessions[0], queues[0], []
+    queue.read_at_once(db, "request")
+    for room in range(8, 100):
+        if queue.read_direct(db, "request", room) is None:
+            assert queue.next() == (0, 0)
+        else:
+            rooms.append(room)
+    assert min(rooms) > 48
 
 
 def test_a_read_waits_for_a_request_on_another_queue(sessions, queues):

@@ -57,8 +57,8 @@ export abstract class Executor {
   async execute(statement: InStatement, second?: InArgs | CallOptions, third?: CallOptions): Promise<ResultSet<unknown>> {
     const isText = typeof statement === "string";
     const request = new Request([isText ? { sql: statement, args: second as InArgs } : statement]);
-    const answer = await this.send(RUN, request, signalOf(isText ? third : (second as CallOptions)));
-    return new Answer(answer, this.intMode).result(request.rowModes[0]);
+    const answer = this.send(RUN, request, signalOf(isText ? third : (second as CallOptions)));
+    return new Answer(answer instanceof Promise ? await answer : answer, this.intMode).result(request.rowModes[0]);
   }
 
   /** Runs a text with several statements. Outside a transaction it applies all of them or none. */
@@ -66,8 +66,8 @@ export abstract class Executor {
     await this.send((this instanceof Client ? WHOLE : RUN) | SCRIPT | NO_ROWS, new Request([{ sql }]), signalOf(options));
   }
 
-  /** @internal */
-  protected abstract send(how: number, request: Request, signal?: AbortSignal): Promise<Buffer>;
+  /** @internal Only RUN can give an answer without a promise, which the caller must read before any `await`. */
+  protected abstract send(how: number, request: Request, signal?: AbortSignal): Buffer | Promise<Buffer>;
 }
 
 /** One attempt of a transaction. After its end it sends nothing more, because the session may serve other callers. */
@@ -312,11 +312,28 @@ export class Client extends Executor {
   }
 
   /** @internal */
-  protected async send(how: number, request: Request, signal?: AbortSignal): Promise<Buffer> {
-    const session = this.calls.take() ?? (await this.calls.acquire(signal));
+  protected send(how: number, request: Request, signal?: AbortSignal): Buffer | Promise<Buffer> {
+    // `close` also closes the pool, which then lends nothing.
+    const session = how === RUN ? this.calls.take() : undefined;
+    if (!session) return this.#sendQueued(how, request, signal);
+    let answer: Buffer | Promise<Buffer> | undefined;
     try {
-      if (this.closed) throw closed();
-      return await session.request(how | SHARED, request, signal, how === RUN);
+      answer = session.requestDirect(how | SHARED, request, signal);
+      return answer instanceof Promise ? this.#releaseAfter(session, answer) : answer;
+    } finally {
+      if (!(answer instanceof Promise)) this.calls.release(session, true);
+    }
+  }
+
+  async #sendQueued(how: number, request: Request, signal?: AbortSignal): Promise<Buffer> {
+    const session = this.calls.take() ?? (await this.calls.acquire(signal));
+    const answer = this.closed ? Promise.reject(closed()) : session.request(how | SHARED, request, signal);
+    return await this.#releaseAfter(session, answer);
+  }
+
+  async #releaseAfter(session: library.Session, answer: Promise<Buffer>): Promise<Buffer> {
+    try {
+      return await answer;
     } finally {
       this.calls.release(session, true);
     }

@@ -18,6 +18,7 @@ const [TOKEN, CODE, SQLITE_CODE, MESSAGE, HANDLE, TAIL, COMPLETION_SIZE] = [0, 8
 const COMPLETIONS = 64;
 /** For so long after a turn of the event loop, calls may return without another. */
 const SLICE_MS = 2;
+const ROOM_SIZE = 64 * 1024;
 
 const library = koffi.load(fileURLToPath(new URL("../libdqlitepy.so.0", import.meta.url)));
 const declare = (declaration: string) => library.func(declaration.replaceAll("handle", "uint64_t"));
@@ -29,6 +30,9 @@ const C = {
   open: declare("int dqlitepy_queue_session_open_uri(handle queue, uint64_t token, const char *uri)"),
   absoluteUri: declare("int dqlitepy_absolute_uri(const char *uri, _Out_ void **absolute)"),
   request: declare("int dqlitepy_queue_session_request(handle, uint64_t token, handle, int how, void *, uint64_t size)"),
+  requestDirect: declare(
+    "int dqlitepy_queue_session_request_direct(handle, uint64_t token, handle, int how, void *, uint64_t, void *, uint64_t)",
+  ),
   close: declare("int dqlitepy_queue_session_close(handle queue, uint64_t token, handle session)"),
   closeNow: declare("int dqlitepy_session_close(handle session)"),
   setForeignKeys: declare("int dqlitepy_session_set_foreign_keys(handle session, int mode)"),
@@ -106,6 +110,9 @@ const queue = output<bigint>(C.queueOpen, QUEUE_CAPACITY);
 hooks?.add(koffi.node.env, hooks.closeQueue, queue);
 const pending = new Map<number, (completion: Completion) => void>();
 const [completions, count] = [Buffer.alloc(COMPLETIONS * COMPLETION_SIZE), Buffer.alloc(8)];
+/** Receives the size of a direct answer, and then its bytes. */
+const room = Buffer.alloc(ROOM_SIZE);
+const directAnswer = room.subarray(8);
 let lastToken = 0;
 let sliceEnd = 0;
 
@@ -166,16 +173,14 @@ export function onAbort(signal: AbortSignal | undefined, react: () => void): (()
   return () => all.delete(react);
 }
 
-/**
- * Submits at once, so requests on a session run in the order of their calls. The library may answer a SELECT in that call, and
- * `looksAtOnce` takes such an answer. No result of a transaction may be polled so early: its commit would then count as made with
- * knowledge of a failure that nobody has awaited.
- */
-function submit(send: (token: number) => number, signal?: AbortSignal, looksAtOnce = false): Completion | Promise<Completion> {
+/** Submits at once, so requests on a session run in the order of their calls. */
+function submit(send: (token: number) => number, signal?: AbortSignal): Promise<Completion> {
   signal?.throwIfAborted();
-  const token = ++lastToken;
-  check(send(token));
-  if (looksAtOnce && pending.size === 0 && performance.now() < sliceEnd && poll() === 1) return take(0);
+  check(send(++lastToken));
+  return completionOf(lastToken, signal);
+}
+
+function completionOf(token: number, signal?: AbortSignal): Promise<Completion> {
   if (pending.size === 0) poller.ref();
   const done = new Promise<Completion>((resolve) => pending.set(token, resolve));
   return signal ? done.finally(onAbort(signal, () => C.cancel(queue, token))) : done;
@@ -210,14 +215,31 @@ export class Session {
     return new Session(succeeded(await submit((token) => C.open(queue, token, uri), signal), signal).handle, cluster);
   }
 
-  /** `isSingle` says that the request is a statement outside transactions. */
-  async request(how: number, request?: Request, signal?: AbortSignal, isSingle = false): Promise<Buffer> {
+  async request(how: number, request?: Request, signal?: AbortSignal): Promise<Buffer> {
     const send = (token: number) => C.request(queue, token, this.handle, how, request?.bytes ?? null, request?.size ?? 0);
+    this.#followCluster();
+    return this.#answerOf(await submit(send, signal), signal);
+  }
+
+  /** Runs a statement outside transactions. The library may answer a SELECT at once, with bytes that the next call overwrites. */
+  requestDirect(how: number, request: Request, signal?: AbortSignal): Buffer | Promise<Buffer> {
+    if (!this.#hasRun || pending.size > 0 || performance.now() >= sliceEnd) return this.request(how, request, signal);
+    this.#followCluster();
+    signal?.throwIfAborted();
+    check(C.requestDirect(queue, ++lastToken, this.handle, how, request.bytes, request.size, room, ROOM_SIZE));
+    return room.readUInt32LE() > 0 ? directAnswer : this.#await(lastToken, signal);
+  }
+
+  async #await(token: number, signal?: AbortSignal): Promise<Buffer> {
+    return this.#answerOf(await completionOf(token, signal), signal);
+  }
+
+  #followCluster(): void {
     if (!this.#isBound && this.cluster.id) check(C.setUsedCluster(this.handle, this.cluster.id));
-    const submitted = submit(send, signal, isSingle && this.#hasRun);
-    const done = submitted instanceof Promise ? await submitted : submitted;
-    // A session learns its cluster by connecting, which an answer at once has not done.
-    if (!this.#isBound && done !== submitted) this.#isBound = this.#shareCluster() && done.code === 0;
+  }
+
+  #answerOf(done: Completion, signal?: AbortSignal): Buffer {
+    if (!this.#isBound) this.#isBound = this.#shareCluster() && done.code === 0;
     this.#hasRun ||= done.code === 0;
     this.hasLostSettings ||= done.code === SETTINGS_LOST;
     return succeeded(done, signal).content as Buffer;

@@ -10,7 +10,7 @@ from types import ModuleType
 from libdqlitepy._library import lib
 
 FILE_NAME = "libdqlitepy_python.so"
-_INTERFACE = 2  # as in native/src/lib.rs. A checkout may still have the module of another commit
+_INTERFACE = 3  # as in native/src/lib.rs. A checkout may still have the module of another commit
 
 
 def _find() -> str | None:

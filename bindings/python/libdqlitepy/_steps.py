@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import ctypes
 import struct
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from ctypes import c_char_p, c_int, c_uint64
 from functools import partial
 
@@ -21,6 +21,9 @@ _VALUE = struct.Struct("iqdPQ")  # dqlitepy_value, with the compiler's alignment
 _PAGE_VALUES = 1024
 # A node sends rows when it has at least 4 KiB of them, or all. So the end of a smaller result has arrived too.
 _SMALL_PAGE_BYTES, _BYTES_PER_VALUE = 2048, 16
+
+FirstRows = tuple[int, bytes | None, list[Values]]
+"""A code, the heading if there is one, and the first rows."""
 
 _unused_buffers: list[ctypes.Array[ctypes.c_char]] = []  # each thread and each nested call needs its own
 
@@ -46,7 +49,8 @@ def bind_plain(statement: int, parameters: object, count: int, adapters: Mapping
     return None
 
 
-def array_of(values: Sequence[Stored]) -> ctypes.Array[Value]:
+def pass_values(function: Callable[[int, ctypes.Array[Value], int], int], handle: int, values: Sequence[Stored]) -> int:
+    """Calls `function` with the handle, an array of dqlitepy_value, and its length."""
     array = (Value * len(values))()  # keeps the bytes alive
     for index, value in enumerate(values):
         place = array[index]
@@ -61,12 +65,10 @@ def array_of(values: Sequence[Stored]) -> ctypes.Array[Value]:
             place.type, place.real = _FLOAT, value
         else:
             place.type, place.data, place.size = _BLOB, value, len(value)
-    return array
+    return function(handle, array, len(values))
 
 
-def bind(statement: int, values: Sequence[Stored]) -> int:
-    code: int = lib.dqlitepy_statement_bind_values(statement, array_of(values), len(values))
-    return code
+bind = partial(pass_values, lib.dqlitepy_statement_bind_values)
 
 
 def add_batch(statement: int, sets: list[Sequence[Stored]]) -> int:
@@ -109,9 +111,9 @@ def fetch(rows: int, parse_times: bool = False) -> tuple[int, list[Values]]:
     return ROW if page and code == MORE else code, page
 
 
-def read(guard: Handle, rows: Handle, with_types: int) -> tuple[int, bytes | None, list[Values]]:
-    """Combines `query`, `heading` and `fetch`, and closes the rows after DONE. Without a heading, the result has None."""
-    names = query(guard, rows) or heading(rows.value, with_types)
+def read(guard: Handle | None, rows: Handle, with_types: int) -> FirstRows:
+    """Combines `query`, `heading` and `fetch`, and closes the rows after DONE. Only `read_queued` gives no guard."""
+    names = (guard is not None and query(guard, rows)) or heading(rows.value, with_types)
     if isinstance(names, int):
         return names, None, []
     code, page = fetch(rows.value)
@@ -119,6 +121,12 @@ def read(guard: Handle, rows: Handle, with_types: int) -> tuple[int, bytes | Non
         code = close_rows(rows.value) or DONE
         rows.value = 0
     return code, names, page
+
+
+def read_queued(queue: int, token: int, statement: int, rows: Handle, with_types: int) -> FirstRows | int:
+    """Submits a query, and continues as `read` if the library answers at once. Otherwise returns the submission's code."""
+    code: int = lib.dqlitepy_queue_statement_query_direct(queue, token, statement, rows)
+    return read(None, rows, with_types) if rows.value else code
 
 
 def _decode(view: memoryview, values: list[object], parse_times: bool) -> int:
@@ -146,7 +154,7 @@ def _decode(view: memoryview, values: list[object], parse_times: bool) -> int:
 fetch_with_times = partial(fetch, parse_times=True)  # the native module parses no times
 
 _NAMES = ("in_transaction", "plain_values", "bind_plain", "bind", "add_batch", "change", "commit")
-_NAMES_FOR_ROWS = ("query", "heading", "fetch", "read", "close_rows")
+_NAMES_FOR_ROWS = ("query", "heading", "fetch", "read", "read_queued", "close_rows")
 WITH_CTYPES = {name: globals()[name] for name in _NAMES + _NAMES_FOR_ROWS}
 if _native.module:
     globals().update({name: getattr(_native.module, name) for name in WITH_CTYPES})

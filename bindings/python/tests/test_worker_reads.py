@@ -44,6 +44,29 @@ def processes(tmp_path):
         yield started[leader], started[leader - 1], worker
 
 
+AT_ONCE = """
+import asyncio
+from libdqlitepy import aio
+
+async def read_at_once():
+    async with aio.connect(node, read_mode="linearizable") as connection:
+        for _ in range(10_000):
+            turns = []
+            asyncio.get_running_loop().call_soon(turns.append, 1)
+            rows = await connection.execute_fetchall("SELECT n FROM t WHERE id = 1")
+            if not turns:
+                return rows
+"""
+
+
+def test_a_queued_read_is_answered_at_once_on_a_follower_and_in_a_worker(processes):
+    leader, *readers = processes
+    for number, reader in enumerate(readers, 1):
+        reader(AT_ONCE)
+        leader(f"c.execute('UPDATE t SET n = {number}').rowcount")
+        assert reader("asyncio.run(read_at_once())") == [[number]]
+
+
 def test_a_read_takes_at_most_one_request_and_no_thread_of_the_pool(processes):
     _, follower, worker = processes
 

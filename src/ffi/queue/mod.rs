@@ -42,9 +42,9 @@ pub(super) fn submit(queue: dqlitepy_handle, token: u64, work: impl FnOnce() -> 
 /// failure has rolled back, the statements that were submitted until then fail with DQLITEPY_SQL + 4, up to the next ROLLBACK.
 ///
 /// A short SELECT may be answered in the call that submits it, if its session has no transaction, no unfinished request and no
-/// running call, and this process has the pages. That call waits for nothing, and leaves the statement to a thread after 1 ms. A
-/// queue spends at most 2 ms in this way between two polls. The result arrives like any other, so poll right after submitting, and
-/// return to the event loop regularly.
+/// running call, and this process has the pages and has compiled the text. That call waits for nothing, and leaves the statement to
+/// a thread after 1 ms. A queue spends at most 2 ms in this way between two polls. The result arrives like any other, so poll right
+/// after submitting, and return to the event loop regularly.
 ///
 /// All functions dqlitepy_queue_session_..., dqlitepy_queue_statement_... and dqlitepy_queue_rows_... copy their arguments, do
 /// not block, and return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_FULL, DQLITEPY_SHUTDOWN (the queue was

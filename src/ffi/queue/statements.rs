@@ -6,10 +6,10 @@ use std::sync::Arc;
 use super::submit;
 use crate::db::{BoundStatement, PreparedStatement, SharedSession};
 use crate::error::{Error, Result};
-use crate::ffi::guard::guard_on;
-use crate::ffi::{args, dqlitepy_handle, dqlitepy_value, object};
+use crate::ffi::guard::{guard_on, with};
+use crate::ffi::{args, dqlitepy_handle, dqlitepy_value, object, rows_handle};
 use crate::memory;
-use crate::queue::Work;
+use crate::queue::{Outcome, Queue, Work};
 
 /// Queues an asynchronous dqlitepy_session_exec. If `values` are given, they are bound to the statement's parameters, and it runs
 /// as with dqlitepy_statement_exec.
@@ -202,6 +202,40 @@ pub extern "C" fn dqlitepy_queue_statement_query(
             Ok(Work::Query(object::<PreparedStatement>(statement)?.with_values()?))
         })
     })
+}
+
+/// As dqlitepy_queue_statement_query, but returns the rows if the call answers the query itself and no other result waits in the
+/// queue. The request then has no result in the queue, and the call counts as a poll. This saves three system calls.
+///
+/// @param queue the queue
+/// @param token is returned with the result, if that arrives through the queue
+/// @param statement the statement
+/// @param rows_out receives the rows, which the caller closes; 0 on failure, and if the result arrives through the queue
+/// @note Does not block.
+/// @return as described for dqlitepy_queue_open
+/// @since 0.11.0
+///
+/// # Safety
+/// `rows_out` is NULL or writable.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_queue_statement_query_direct(
+    queue: dqlitepy_handle,
+    token: u64,
+    statement: dqlitepy_handle,
+    rows_out: *mut dqlitepy_handle,
+) -> c_int {
+    guard_on(
+        [queue, statement],
+        // SAFETY: the caller's promise.
+        with(unsafe { args::out(rows_out, "rows_out") }, |out| {
+            let place = object::<Queue>(queue)?.reserve()?;
+            let work = Work::Query(object::<PreparedStatement>(statement)?.with_values()?);
+            if let Some(Outcome::Rows(rows)) = place.submit_direct(token, work, |it| matches!(it, Outcome::Rows(_)))? {
+                *out = rows_handle(rows)?;
+            }
+            Ok(())
+        }),
+    )
 }
 
 /// Queues an asynchronous dqlitepy_statement_exec_batch. This consumes the parameter sets added with

@@ -70,6 +70,8 @@ const NOT_WRAPPED: &[&str] = &[
     "dqlitepy_session_cancel",
     "dqlitepy_session_may_repeat",
     "dqlitepy_queue_session_request",
+    "dqlitepy_queue_session_request_direct",
+    "dqlitepy_queue_statement_query_direct",
     "dqlitepy_queue_session_open_uri",
     "dqlitepy_absolute_uri",
     // Each call returns its Error, which has the same content.

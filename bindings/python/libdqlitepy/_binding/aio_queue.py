@@ -14,9 +14,9 @@ from operator import methodcaller
 from time import monotonic
 from typing import NamedTuple
 
-from libdqlitepy import errors
+from libdqlitepy import _steps, errors
 from libdqlitepy._binding.closer import Closer
-from libdqlitepy._library import Completion, Handle, check, error_of, last_error, lib, taken
+from libdqlitepy._library import Completion, Handle, check, error_of, lib, taken
 
 OTHER_LOOP = "the connection is busy in another event loop; open a connection for each event loop that runs at the same time"
 
@@ -70,7 +70,6 @@ class Queue:
         self._close = Closer(lib.dqlitepy_queue_close, self._handle)
         self._waiting: dict[int, _Pending] = {}
         self._results, self._count = (Completion * _RESULTS)(), c_uint64()
-        self._first = self._results[0]  # shares its memory
         self._token, self._process = 0, os.getpid()
         self._loop: asyncio.AbstractEventLoop | None = None  # of the waiting tasks
         self._watchers: set[asyncio.AbstractEventLoop] = set()
@@ -94,19 +93,18 @@ class Queue:
         self._loop = loop
         return await self._wait(loop, self._token, pending, unwanted, runs_on)
 
-    def query(self, statement: int) -> int | Awaitable[Result]:
-        """Submits a query. Returns its rows if the library has answered at once, and otherwise what to await right away."""
+    def query(self, statement: int, rows: Handle | None, with_types: int) -> _steps.FirstRows | Awaitable[Result]:
+        """Submits a query, and returns what to await right away. With `rows`, an answer at once is read as by `_steps.read`."""
         if not self._handle or self._loop:
             self._check_loop()
         token = self._token = self._token + 1
-        if code := lib.dqlitepy_queue_statement_query(self._handle, token, statement):
-            raise last_error(code)
-        if code := lib.dqlitepy_queue_poll(self._handle, self._results, _RESULTS, self._count):
-            raise last_error(code)
-        first = self._first
-        if self._count.value == 1 and first.token == token and not first.code and monotonic() < _slice.end:
-            rows: int = first.handle
-            return rows
+        if rows is not None and monotonic() < _slice.end:
+            code = _steps.read_queued(self._handle, token, statement, rows, with_types)
+            if isinstance(code, tuple):
+                return code
+        else:
+            code = lib.dqlitepy_queue_statement_query(self._handle, token, statement)
+        check(code or lib.dqlitepy_queue_poll(self._handle, self._results, _RESULTS, self._count))
         loop = self._loop = asyncio.get_running_loop()
         pending = self._waiting[token] = _Pending(loop)
         self._deliver(loop)

@@ -101,10 +101,10 @@ class BaseCursor:
             self._lastrowid = last_insert_id
             self._has_id_in_sqlite3 = last_insert_id is not None or (bool(count) and not statement.kind.lacks_rows)
 
-    def _describe(self, statement: Statement) -> None:
+    def _describe(self, statement: Statement, known_heading: bytes | None = None) -> None:
         """Sets the description of new rows; None for a statement that yields no rows."""
         wants_types = self.connection._detect_types & PARSE_DECLTYPES
-        heading = _steps.heading(self._rows.value, wants_types)
+        heading = known_heading or _steps.heading(self._rows.value, wants_types)
         self._parses_times = bool(wants_types) and heading == errors.MISUSE and not converters
         if self._parses_times:
             heading = _steps.heading(self._rows.value, False)

@@ -34,8 +34,11 @@ class BaseWatcher:
         session, encoded, handle = connection._open(), sql_bytes(sql), Handle()
         check(lib.dqlitepy_session_prepare_unchecked(session, encoded, len(encoded), handle))
         self._statement = Statement(handle.value, sql)
-        values = _steps.array_of(self._statement.values(parameters))
-        check(lib.dqlitepy_watcher_open(session, encoded, len(encoded), values, len(values), handle))
+
+        def open_watcher(session: int, values: object, count: int) -> int:
+            return check(lib.dqlitepy_watcher_open(session, encoded, len(encoded), values, count, handle))
+
+        _steps.pass_values(open_watcher, session, self._statement.values(parameters))
         self._handle, self._close = handle.value, Closer(lib.dqlitepy_watcher_close, handle.value)
         self._connection, self._timeout = connection, timeout
         self._rows: list[Any] | None = None  # the latest ones, if the timeout may have to repeat them

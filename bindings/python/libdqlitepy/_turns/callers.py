@@ -53,14 +53,15 @@ _flow: ContextVar[Flow | None] = ContextVar("libdqlitepy_flow", default=None)
 _of_thread = threading.local()
 
 
-def flow() -> Caller:
-    """Returns the caller's flow.
+def flow(loop: Any = None) -> Caller:
+    """Returns the caller's flow. A caller that knows the running `loop` passes it, because finding it may take a system call.
 
     A task that is only one call of the driver, as those of `gather` and `wait_for` are, counts as the flow that made the call.
     """
     known, asyncio = _flow.get(), sys.modules.get("asyncio")
     # As `running_task`, without the cost of a call.
-    if not (running := asyncio and hasattr(asyncio, "current_task") and asyncio._get_running_loop() and asyncio.current_task()):
+    loop = loop or (asyncio and hasattr(asyncio, "current_task") and asyncio._get_running_loop())
+    if not (running := asyncio and loop and asyncio.current_task(loop)):
         try:  # As `_is_entered`, also without a call. asgiref copies a job's variables to the next job.
             is_stale = known and known.context and not (type(job := known.context()) is Context and job.run(bool))
         except RuntimeError:

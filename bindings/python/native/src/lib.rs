@@ -19,7 +19,7 @@ use pyo3_ffi as ffi;
 use crate::python::{Gil, Object, Owned, Result};
 
 /// Increase it here and in `libdqlitepy/_native.py` when a function changes.
-const INTERFACE: u64 = 2;
+const INTERFACE: u64 = 3;
 
 /// Takes the result of `dlopen` for the library. Returns whether the other functions may be used.
 fn attach(gil: &Gil, [library, interface]: [Object<'_>; 2]) -> Result<Owned> {
@@ -48,7 +48,7 @@ macro_rules! method {
     }};
 }
 
-static mut METHODS: [ffi::PyMethodDef; 14] = [
+static mut METHODS: [ffi::PyMethodDef; 15] = [
     method!(c"attach", attach),
     method!(c"in_transaction", statements::in_transaction),
     method!(c"plain_values", statements::plain_values),
@@ -61,6 +61,7 @@ static mut METHODS: [ffi::PyMethodDef; 14] = [
     method!(c"heading", rows::heading),
     method!(c"fetch", rows::fetch),
     method!(c"read", rows::read),
+    method!(c"read_queued", rows::read_queued),
     method!(c"close_rows", rows::close),
     ffi::PyMethodDef::zeroed(),
 ];

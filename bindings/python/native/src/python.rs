@@ -248,9 +248,14 @@ impl<'a> Object<'a> {
     }
 
     pub(crate) fn unsigned(self) -> Result<u64> {
+        // The function for `long long` converts byte by byte.
+        #[cfg(target_pointer_width = "64")]
+        use ffi::PyLong_AsUnsignedLong as convert;
+        #[cfg(not(target_pointer_width = "64"))]
+        use ffi::PyLong_AsUnsignedLongLong as convert;
         // SAFETY: the call checks the type.
         unsafe {
-            match ffi::PyLong_AsUnsignedLongLong(self.0) {
+            match convert(self.0) {
                 u64::MAX if !ffi::PyErr_Occurred().is_null() => Err(Failure::Raised),
                 number => Ok(number),
             }

@@ -47,6 +47,23 @@ pub(crate) fn read(gil: &Gil, [guard, rows, with_types]: [Object<'_>; 3]) -> Res
     if code != OK {
         return gil.tuple([gil.integer(code), gil.none(), Ok(page)].into_iter());
     }
+    begin_rows(gil, handle, rows, with_types, page)
+}
+
+pub(crate) fn read_queued(gil: &Gil, [queue, token, statement, rows, with_types]: [Object<'_>; 5]) -> Result<Owned> {
+    let (page, with_types, mut handle) = (gil.list()?, with_types.unsigned()? != 0, 0);
+    let (queue, token, statement) = (queue.unsigned()?, token.unsigned()?, statement.unsigned()?);
+    let query = library()?.query_direct;
+    // SAFETY: the closure only calls the library, and no list is borrowed.
+    let code = unsafe { gil.released(|| query(queue, token, statement, &mut handle)) };
+    match handle {
+        0 => gil.integer(code),
+        _ => begin_rows(gil, handle, rows, with_types, page),
+    }
+}
+
+/// Returns the result of `read`. Closes the handle, or stores it in `rows`.
+fn begin_rows(gil: &Gil, handle: u64, rows: Object<'_>, with_types: bool, page: Owned) -> Result<Owned> {
     let first = first_page(gil, handle, with_types, page.object());
     let (code, heading) = match first {
         // Rows that have ended are closed without waiting.
