@@ -55,6 +55,7 @@ ROWS = {
     "alone": Row("TPC-B, one writer in the leader's process", "tpcb 0", "alone on the leader"),
     "alone-follower": Row("TPC-B, one writer on a follower's host", "tpcb 0", "alone"),
     "reads": Row("ten reads beside 1,000 commits a second", "reads 10", "reader"),
+    "node-reads": Row("ten such reads in the node's process", "reads 10", "reader in the node"),
     "read": Row("one read beside 1,000 commits a second", "reads 1", "reader"),
     "moved": Row("TPC-B from one host, after the leadership has moved", "tpcb 0", "moved", 1.5),
 }
@@ -69,8 +70,9 @@ class Measurement:
         self.turns: list[float] = []
         self.clients, threads = self.clients_of(row)
         command = f"{row.command} 0" if row.is_orm() else row.command
-        ask_all(self.clients, f"connect {command} {READ_ACCOUNTS if row.place == 'reader' else ACCOUNTS} {threads}")
-        if row.place == "reader":
+        reads = row.place.startswith("reader")
+        ask_all(self.clients, f"connect {command} {READ_ACCOUNTS if reads else ACCOUNTS} {threads}")
+        if reads:
             # One thread cannot commit that often with slow flushes.
             self.writer = system.workers(system.order[0], 1)[0]
             ask(self.writer, f"connect paced 50 {READ_ACCOUNTS} 20")
@@ -86,6 +88,8 @@ class Measurement:
             return [it for host in system.order for it in system.workers(host)], 1
         if row.place in ("follower", "moved"):
             return system.workers(follower), 3
+        if row.place == "reader in the node":
+            return system.workers(follower, 1), 1
         return system.workers(leader, 1) if row.place == "alone on the leader" else system.workers(follower, 2)[1:], 1
 
     def await_leadership(self, system: Library) -> None:

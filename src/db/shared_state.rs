@@ -11,12 +11,6 @@ use crate::pages::{DatabaseKey, Pending, PendingPages, Seen, SharedState};
 use crate::sys;
 use crate::wire::Location;
 
-/// How long a client waits for the node to finish updating its shared memory. After that, the client sends a request instead.
-///
-/// While the node handles a request, it marks its shared memory as being updated. If clients did not wait, each request would
-/// therefore cause other clients to send requests too.
-const LONGEST_WAIT: Duration = Duration::from_micros(50);
-
 /// Attaches `conn` to the shared memory of the connected node, if this process can read that memory. `Conn::unchanged_version` and
 /// `Conn::is_current` then need no request.
 pub(super) fn watch(conn: &mut Conn, deadline: Instant) -> Result<(), Broken> {
@@ -56,16 +50,16 @@ impl Segments {
 }
 
 impl SharedMemory for Segments {
-    fn index(&self, wanted: Published) -> Option<u64> {
+    fn index(&self, wanted: Published, patience: Duration) -> Option<u64> {
         let state = self.state.content();
-        let current = || when_idle(LONGEST_WAIT, || state.look(now()));
+        let current = || when_idle(patience, || state.look(now()));
         match wanted {
             Published::Current => current(),
             Published::Within(age) => {
                 let since = sys::since_boot().saturating_sub(age).as_millis() as u64;
                 state.applied_since(since).or_else(current)
             }
-            Published::Applied => when_idle(LONGEST_WAIT, || state.applied()),
+            Published::Applied => when_idle(patience, || state.applied()),
         }
     }
 

@@ -7,12 +7,11 @@ use std::collections::HashMap;
 use std::ffi::{c_char, c_int, c_void};
 use std::ptr::{self, NonNull};
 use std::slice;
-use std::time::Instant;
 
 use libsqlite3_sys as ffi;
 
 use super::boundary::{caught, or_default};
-pub(crate) use super::reader_vfs::Pages;
+pub(crate) use super::reader_vfs::{Limit, Pages};
 use super::{reader_vfs as vfs, sessions, sqlite, sqlite_heap, statements, sys};
 use crate::memory::{self, StatementMemory};
 use crate::monitoring::Masked;
@@ -44,6 +43,17 @@ pub(crate) struct Reader {
 // SAFETY: SQLite is built for threads, and each use of the connection or its statements needs `&mut self`.
 unsafe impl Send for Reader {}
 
+#[derive(Clone, Copy)]
+pub(crate) struct Query<'a> {
+    pub(crate) sql: &'a str,
+    /// An encoded QUERY, with the values.
+    pub(crate) request: &'a [u8],
+    pub(crate) describes: bool,
+    pub(crate) limit: Limit,
+    /// SQLite cannot be stopped in time while it compiles.
+    pub(crate) may_compile: bool,
+}
+
 pub(crate) struct Answer {
     /// The body of a ROWS message, without its end marker.
     pub(crate) body: Vec<u8>,
@@ -62,10 +72,6 @@ struct Traced<'a> {
 impl Pages for Traced<'_> {
     fn size(&self) -> u64 {
         self.pages.size()
-    }
-
-    fn is_late(&self, now: Instant) -> bool {
-        self.pages.is_late(now)
     }
 
     fn read(&mut self, position: u64, into: &mut [u8]) -> bool {
@@ -89,10 +95,10 @@ pub(crate) fn build_id() -> u64 {
 
 impl Reader {
     /// Opens the database, and reads its schema and its statistics.
-    pub(crate) fn open(pages: &mut dyn Pages) -> Option<Self> {
+    pub(crate) fn open(pages: &mut dyn Pages, limit: Limit) -> Option<Self> {
         let (mut reader, numbers) = (None, Vec::new());
         let mut traced = Traced { pages, numbers };
-        let ready = run(&mut traced, || {
+        let ready = run(&mut traced, limit, || {
             let flags = ffi::SQLITE_OPEN_READONLY | ffi::SQLITE_OPEN_NOMUTEX | ffi::SQLITE_OPEN_EXRESCODE;
             let mut raw = ptr::null_mut();
             // SAFETY: the names are static, and `raw` is a place for the connection.
@@ -136,20 +142,16 @@ impl Reader {
         }
     }
 
-    /// Runs `sql` with the values of `request`, which is an encoded QUERY. Returns None unless all rows fit into one message.
-    pub(crate) fn query(
-        &mut self,
-        pages: &mut dyn Pages,
-        sql: &str,
-        request: &[u8],
-        describes: bool,
-    ) -> Option<Answer> {
-        run(pages, || {
-            let (stmt, statement) = self.kept.get(sql).cloned().or_else(|| self.compile(sql))?;
+    /// Returns None unless all rows fit into one message.
+    pub(crate) fn query(&mut self, pages: &mut dyn Pages, query: Query<'_>) -> Option<Answer> {
+        let Query { sql, request, .. } = query;
+        run(pages, query.limit, || {
+            let kept = self.kept.get(sql).cloned();
+            let (stmt, statement) = kept.or_else(|| query.may_compile.then(|| self.compile(sql))?)?;
             // SAFETY: the statement belongs to this connection. The values stay until their bindings are cleared.
             let (body, rows) = unsafe {
                 let is_bound = sys::glue_worker_bind(stmt.cast(), request.as_ptr(), request.len());
-                let rows = is_bound.then(|| self.step(stmt, describes));
+                let rows = is_bound.then(|| self.step(stmt, query));
                 ffi::sqlite3_reset(stmt);
                 ffi::sqlite3_clear_bindings(stmt);
                 rows??
@@ -165,17 +167,11 @@ impl Reader {
     }
 
     /// Like `query`, and fills `Answer::pages`. SQLite reads each page anew for that.
-    pub(crate) fn query_traced(
-        &mut self,
-        pages: &mut dyn Pages,
-        sql: &str,
-        request: &[u8],
-        describes: bool,
-    ) -> Option<Answer> {
+    pub(crate) fn query_traced(&mut self, pages: &mut dyn Pages, query: Query<'_>) -> Option<Answer> {
         let mut numbers = Vec::with_capacity(self.schema_pages.len() + 16);
         numbers.extend(&self.schema_pages);
         let mut traced = Traced { pages, numbers };
-        let answer = self.query(&mut traced, sql, request, describes)?;
+        let answer = self.query(&mut traced, query)?;
         Some(Answer {
             pages: traced.numbers,
             ..answer
@@ -213,13 +209,15 @@ impl Reader {
     ///
     /// # Safety
     /// `stmt` is a statement of this connection.
-    unsafe fn step(&mut self, stmt: Statement, describes: bool) -> Option<(Vec<u8>, u64)> {
+    unsafe fn step(&mut self, stmt: Statement, query: Query<'_>) -> Option<(Vec<u8>, u64)> {
         let (conn, mut size, mut rows) = (self.raw.as_ptr(), 0, 0);
         // SAFETY: the caller's promise. The glue returns NULL, or a block of malloc with `size` bytes.
         unsafe {
-            let limits = statements::limits_of(stmt, false, |facts| facts.limits(Candidate::Rows, false, true))?;
+            let limits = statements::limits_of(stmt, false, |facts| {
+                (query.may_compile || !facts.is_expired).then(|| facts.limits(Candidate::Rows, false, true))?
+            })?;
             let usual = ffi::sqlite3_limit(conn, ffi::SQLITE_LIMIT_LENGTH, limits.largest_value.cast_signed());
-            let block = sys::glue_query_whole(stmt.cast(), describes, &raw mut size, &raw mut rows);
+            let block = sys::glue_query_whole(stmt.cast(), query.describes, &raw mut size, &raw mut rows);
             ffi::sqlite3_limit(conn, ffi::SQLITE_LIMIT_LENGTH, usual);
             let (bytes, mut body) = (
                 slice::from_raw_parts(NonNull::new(block)?.as_ptr().cast(), size),
@@ -253,12 +251,12 @@ impl Drop for Reader {
 
 /// Runs `work` while SQLite reads `pages`. SQLite may continue after a failed read or allocation, so either voids the result.
 /// Also returns the bytes that SQLite has allocated and not freed.
-fn run<T>(pages: &mut dyn Pages, mut work: impl FnMut() -> Option<T>) -> Option<(T, u64)> {
+fn run<T>(pages: &mut dyn Pages, limit: Limit, mut work: impl FnMut() -> Option<T>) -> Option<(T, u64)> {
     // A node's extension may use a session within a statement, whose memory limit must stay.
     sqlite::make_ready().ok().filter(|()| !sqlite_heap::is_limited())?;
     let mut result = None;
     sqlite_heap::begin_statement(StatementMemory::new(0, 0, 0));
-    let has_read_all = vfs::with(pages, || beside_host(&mut || result = work()));
+    let has_read_all = vfs::with(pages, limit, || beside_host(&mut || result = work()));
     let memory = sqlite_heap::end_statement().filter(|it| has_read_all && !it.was_refused())?;
     Some((result?, memory.taken()))
 }

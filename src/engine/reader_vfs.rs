@@ -12,10 +12,8 @@ use super::boundary::{caught, or_default};
 
 pub(super) const NAME: &CStr = c"dqlitepy-reader";
 
-/// The processor time of one call, during which nothing can interrupt it. Waits for pages or for a processor do not count.
-const LONGEST: Duration = Duration::from_millis(10);
-/// The processor's clock needs a system call, so a call reads it only after this time.
-const FIRST_LOOK: Duration = Duration::from_millis(1);
+/// The processor's clock needs a system call, so a call reads it only after this fraction of its time.
+const FIRST_LOOK: u32 = 10;
 /// One instruction can count a whole table, so reads look at the time too.
 const READS_BETWEEN_LOOKS: u32 = 32;
 
@@ -25,10 +23,14 @@ pub(crate) trait Pages {
     fn size(&self) -> u64;
     /// Fills `into` from one page. Returns false if that has failed.
     fn read(&mut self, position: u64, into: &mut [u8]) -> bool;
-    /// Returns true if the caller wants the call to end, although it has processor time left.
-    fn is_late(&self, _now: Instant) -> bool {
-        false
-    }
+}
+
+/// How long a call may take. Nothing can interrupt it earlier.
+#[derive(Clone, Copy)]
+pub(crate) enum Limit {
+    /// Waits for pages or for a processor do not count.
+    Processor(Duration),
+    Until(Instant),
 }
 
 struct Call<'a> {
@@ -36,24 +38,20 @@ struct Call<'a> {
     has_failed: bool,
     reads: u32,
     next_look: Instant,
+    /// The processor time that is left at the first look.
+    rest: Duration,
     /// The thread's processor time at which the call is late.
-    limit: Option<Duration>,
+    end: Option<Duration>,
 }
 
 impl Call<'_> {
     fn has_time(&mut self) -> bool {
         let now = Instant::now();
-        if self.pages.is_late(now) {
-            return false;
-        }
         if now < self.next_look {
             return true;
         }
         let used = processor_time();
-        let left = self
-            .limit
-            .get_or_insert(used + LONGEST - FIRST_LOOK)
-            .saturating_sub(used);
+        let left = self.end.get_or_insert(used + self.rest).saturating_sub(used);
         self.next_look = now + left;
         !left.is_zero()
     }
@@ -80,13 +78,18 @@ thread_local! {
 }
 
 /// Lets SQLite read `pages` during `work`, which must not panic. Returns false if a read has failed or the time has run out.
-pub(super) fn with(pages: &mut dyn Pages, work: impl FnOnce()) -> bool {
+pub(super) fn with(pages: &mut dyn Pages, limit: Limit, work: impl FnOnce()) -> bool {
+    let (next_look, rest) = match limit {
+        Limit::Processor(time) => (Instant::now() + time / FIRST_LOOK, time - time / FIRST_LOOK),
+        Limit::Until(end) => (end, Duration::ZERO),
+    };
     let mut call = Call {
         pages,
         has_failed: false,
         reads: 0,
-        next_look: Instant::now() + FIRST_LOOK,
-        limit: None,
+        next_look,
+        rest,
+        end: None,
     };
     CALL.set((&raw mut call).cast());
     work();

@@ -1,7 +1,10 @@
 """Sessions in the node's own process answer short reads on their threads, without requests (ADR 25)."""
 
 import json
+import os
 import random
+import signal
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 
@@ -11,6 +14,9 @@ from libdqlitepy._library import Handle, lib
 from support import free_address
 from support.metrics import metric_value
 from support.seeds import chosen_seed
+from support.sharing import Interpreter
+
+from .test_immediate_reads import READ, Queue, immediate_reads
 
 BY_KEY = "SELECT a FROM t WHERE id = ?"
 FILL = """
@@ -68,6 +74,48 @@ def test_scans_and_new_texts_stay_on_the_node(connect):
     for number in range(600):
         db.execute(f"SELECT a + {number} FROM t WHERE id = 1").fetchall()
     assert count("worker_reads") - here < 60
+
+
+def test_a_commit_before_each_read_does_not_end_the_attempts(connect):
+    db, writer = connect(), connect()
+    db.executescript(FILL.format(rows=10, a="i") + "; CREATE TABLE other(n); INSERT INTO other VALUES (0)")
+    assert attempts_in(db, 200) > 0
+    before = count("worker_reads")
+    for _ in range(200):
+        writer.execute("UPDATE other SET n = n + 1")
+        assert db.execute(BY_KEY, (1,)).fetchall() == [(1,)]
+    assert count("worker_reads") - before > 150
+
+
+def test_an_attempt_survives_the_time_without_a_processor(tmp_path):
+    uri = f"file:test.db?dir={tmp_path}/node&address={free_address()}"
+    with closing(Interpreter()) as node:
+        node(f"c = db.open({uri!r}, autocommit=True); c.executescript({FILL.format(rows=20, a='i')!r})")
+        node("def read(): return c.execute('SELECT sum(x.a * y.a) FROM t x, t y').fetchall()")
+        node("len([read() for _ in range(300)])")
+        before = node("db.metrics()")
+        node.send(f"import os\nwhile not os.path.exists('{tmp_path}/end'): read()")
+        for sent in [signal.SIGSTOP, signal.SIGCONT] * 100:
+            os.kill(node.pid, sent)
+            time.sleep(0.003)
+        (tmp_path / "end").touch()
+        node.receive()
+        after = node("db.metrics()")
+    names = "worker_reads_total", "repeated_worker_reads_total"
+    answered, repeated = (metric_value(after, it) - metric_value(before, it) for it in names)
+    assert answered > 0 and repeated < 3
+
+
+def test_the_call_that_submits_a_read_compiles_nothing(connect):
+    db = connect()
+    db.executescript("CREATE TABLE t(id INTEGER PRIMARY KEY, v); INSERT INTO t VALUES (0, 0)")
+    with closing(Queue()) as queue:
+        queue.read_at_once(db)
+        before = immediate_reads()
+        for number in range(3):
+            queue.query(db, READ.replace("?", f"0 * {number}"))
+            assert queue.next() == (0, 0)
+        assert immediate_reads() == before
 
 
 def test_a_new_node_at_the_same_address_shows_nothing_of_the_earlier_one(connect, tmp_path):

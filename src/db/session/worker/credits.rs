@@ -34,6 +34,8 @@ pub(super) enum Outcome {
 #[derive(Clone, Copy, Default)]
 pub(super) struct Extras {
     pub(super) requests: u32,
+    /// Whether one of them was VERSION.
+    pub(super) has_asked_version: bool,
     /// The number of pages from which SQLite has parsed the schema.
     pub(super) parsed: u32,
     pub(super) has_compiled: bool,
@@ -44,11 +46,12 @@ impl Extras {
     /// between many databases does that for every read.
     ///
     /// In the node's process an answer saves no wake-up, but only about half of a request. Compiling a text that the node has
-    /// compiled too then counts as well.
+    /// compiled too then counts as well. VERSION keeps its price, or a commit before each read would end the attempts, and the
+    /// reads would wait for unrelated entries.
     pub(super) fn cost(self, is_in_node: bool) -> u32 {
         let work = self.requests + self.parsed.min(16);
         match is_in_node {
-            true => 2 * (work + 2 * u32::from(self.has_compiled)),
+            true => 2 * (work + 2 * u32::from(self.has_compiled)) - u32::from(self.has_asked_version),
             false => work,
         }
     }

@@ -30,6 +30,7 @@ use crate::statements::admission::LARGEST_ROW;
 use crate::statements::hash;
 use crate::wire::{Params, Request};
 use credits::Outcome;
+use pool::Lent;
 use view::{Freshness, Node, View};
 
 /// In the node's process, the node answers so many reads of a connection first. Attempts need three further requests and the shared
@@ -78,7 +79,7 @@ pub(super) fn note_sent(session: &mut Session, statement: &Statement<'_>) {
 pub(super) enum Effort {
     /// It may parse the schema, and ask the node for pages.
     Usual { deadline: Instant },
-    /// It sends no request and parses no schema. If it fails, it has changed and counted nothing.
+    /// It sends no request, compiles nothing and waits for nothing. If it fails, it has changed and counted nothing.
     AtOnce { until: Instant },
 }
 
@@ -161,24 +162,31 @@ pub(super) fn try_read(
     let Some(terms) = connection.check_for_worker(began) else {
         return Ok(None);
     };
+    let account = (hash::exact(target.database.as_bytes()), hash::kind(sql.as_bytes()));
+    let allowed = |lent: &mut Lent| match effort {
+        Effort::Usual { .. } => lent.seat.credits.allow(account),
+        Effort::AtOnce { .. } => lent.seat.credits.requests(account),
+    };
+    // The basis may need a wait, which a text without credit must not pay for.
+    let mut lent = connection.worker().ticket.and_then(|it| it.redeem(began));
+    if lent.as_mut().is_some_and(|it| allowed(it).is_none()) {
+        return Ok(None);
+    }
     let Some(basis) = fresh.basis(connection.conn()?, &target.database, effort) else {
         return Ok(None);
     };
-    let account = (hash::exact(target.database.as_bytes()), hash::kind(sql.as_bytes()));
-    let lent = (connection.worker().ticket.and_then(|it| it.redeem(began))).or_else(|| match effort {
+    let lent = lent.or_else(|| match effort {
         Effort::Usual { .. } => pool::lend(&connection.address, &target.database, account, began),
         Effort::AtOnce { .. } => None,
     });
     let Some(mut lent) = lent else { return Ok(None) };
-    let (ticket, seat) = (lent.ticket, &mut *lent.seat);
-    connection.worker().ticket = Some(ticket);
-    let allowed = match effort {
-        Effort::Usual { .. } => seat.credits.allow(account),
-        Effort::AtOnce { .. } => seat.credits.requests(account),
+    connection.worker().ticket = Some(lent.ticket);
+    let Some(allowed) = allowed(&mut lent) else {
+        return Ok(None);
     };
-    let Some(allowed) = allowed else { return Ok(None) };
+    let (ticket, seat) = (lent.ticket, &mut *lent.seat);
 
-    let mut node = Node::new(connection, effort, allowed, began);
+    let mut node = Node::new(connection, effort, allowed);
     let view = View::current(&mut node, &mut seat.kept, basis, began);
     let has_run = view.is_some();
     let answer = view.and_then(|view| {
@@ -201,7 +209,7 @@ pub(super) fn try_read(
     lent.parsed = extras.parsed;
     let Some(answer) = answer else {
         // The database may have left the pool.
-        if pool::with(lent.seat.kept.database, |_| ()).is_none() {
+        if pool::with(lent.seat.kept.database, effort, |_| ()).is_none() {
             lent.seat.kept.reader = None;
         }
         let has_tried = has_run || extras.requests != 0;

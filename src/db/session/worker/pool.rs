@@ -9,6 +9,7 @@ use std::time::Instant;
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
+use super::Effort;
 use super::credits::{Account, Credits, Parsing};
 use crate::engine::reader::Reader;
 use crate::fork::PerProcess;
@@ -187,9 +188,13 @@ pub(super) fn lend(node: &str, name: &str, account: Account, now: Instant) -> Op
     Some(Lent::new(seat, Ticket { seat: at, database }, now))
 }
 
-/// Calls `look` with the database, unless that has left the pool.
-pub(super) fn with<T>(id: u64, look: impl FnOnce(&Database) -> T) -> Option<T> {
-    POOL.get().read().databases.iter().rfind(|it| it.id == id).map(look)
+/// Calls `look` with the database, unless that has left the pool, or `effort` forbids the wait for it.
+pub(super) fn with<T>(id: u64, effort: Effort, look: impl FnOnce(&Database) -> T) -> Option<T> {
+    let pool = match effort {
+        Effort::Usual { .. } => POOL.get().read(),
+        Effort::AtOnce { .. } => POOL.get().try_read()?,
+    };
+    pool.databases.iter().rfind(|it| it.id == id).map(look)
 }
 
 /// Like `with`, for a `change` that may add pages. The largest cache then makes room.

@@ -7,12 +7,12 @@ use dqlitepy_core::variation::keeps;
 use super::Effort;
 use super::credits::Extras;
 use super::pool::{self, Kept};
-use crate::client::{Conn, Published};
+use crate::client::{Conn, Published, SharedMemory};
 use crate::db::session::connection::Connection;
 use crate::db::session::failure::{Failed, ended, not_run, refused, unexpected};
 use crate::db::shared_state;
 use crate::db::sql::Statement;
-use crate::engine::reader::{Answer, Pages, Reader};
+use crate::engine::reader::{Answer, Limit, Pages, Query, Reader};
 use crate::page_cache::{ReadAhead, State};
 use crate::pages::{self, ANY_APPLIED, DatabaseKey, Field, HEADER_SIZE, PAGE_SIZE, Page, Pending};
 use crate::wire::{Request, Response};
@@ -21,13 +21,17 @@ use crate::wire::{Request, Response};
 /// the session's database.
 const LONGEST_TRUST: Duration = Duration::from_secs(1);
 
-/// In the node's process, an attempt ends after so many pages, and after `LONGEST_IN_NODE` without its requests. The node runs longer
-/// statements without its loop lock anyway, and copies no pages for them.
+/// The processor time for a statement, or for parsing a schema.
+const LONGEST: Duration = Duration::from_millis(10);
+/// In the node's process, a statement ends after so many pages, or after `LONGEST_IN_NODE`. The node runs longer ones without its
+/// loop lock anyway, and copies no pages for them.
 const MOST_READS_IN_NODE: u32 = 24;
 const LONGEST_IN_NODE: Duration = Duration::from_millis(1);
 
-/// How long a read beside pending entries waits for the node to end its turn. A request would wait for that turn and for the entries.
+/// How long a read waits for the node to end its turn. A request would wait for that turn too, and for pending entries.
 const PATIENCE: Duration = Duration::from_micros(500);
+/// The wait for a state without pending entries, which is cheaper to read.
+const BRIEF_PATIENCE: Duration = Duration::from_micros(50);
 
 /// How the node's shared memory has to show that its state is fresh enough.
 #[derive(Clone, Copy)]
@@ -49,12 +53,7 @@ pub(super) struct Basis {
 
 impl Basis {
     /// Returns None without a lease, or if a pending entry touches every page.
-    fn beside_pending(conn: &Conn, database: &str, effort: Effort) -> Option<Self> {
-        let patience = match effort {
-            Effort::Usual { .. } => PATIENCE,
-            Effort::AtOnce { .. } => Duration::ZERO,
-        };
-        let memory = conn.shared_memory()?;
+    fn beside_pending(memory: &dyn SharedMemory, database: &str, patience: Duration) -> Option<Self> {
         let pending = memory.pending(DatabaseKey::of(database.as_bytes()), patience)?;
         memory.spares(pending, pending.applied, &[]).then_some(Self {
             applied: Some(pending.applied),
@@ -67,17 +66,24 @@ impl Freshness {
     /// Returns None if a follower's copy may be too old.
     #[inline]
     pub(super) fn basis(self, conn: &Conn, database: &str, effort: Effort) -> Option<Basis> {
+        let (brief, patience) = match effort {
+            Effort::Usual { .. } => (BRIEF_PATIENCE, PATIENCE),
+            Effort::AtOnce { .. } => (Duration::ZERO, Duration::ZERO),
+        };
+        let memory = conn.shared_memory();
+        let index = |wanted| memory?.index(wanted, brief);
         let applied = match self {
-            Self::OfLeader | Self::OfCopy(None) => conn.published(Published::Current),
+            Self::OfLeader | Self::OfCopy(None) => index(Published::Current),
             Self::OfCopy(Some(age)) => {
-                conn.published(Published::Within(age))?;
-                conn.published(Published::Applied)
+                index(Published::Within(age))?;
+                index(Published::Applied)
             }
         };
         let unchecked = Basis { applied, pending: None };
+        let beside_pending = || Basis::beside_pending(memory?, database, patience);
         match (self, applied) {
-            (Self::OfLeader, None) => Basis::beside_pending(conn, database, effort).or(Some(unchecked)),
-            (Self::OfCopy(None), None) => Basis::beside_pending(conn, database, effort),
+            (Self::OfLeader, None) => beside_pending().or(Some(unchecked)),
+            (Self::OfCopy(None), None) => beside_pending(),
             _ => Some(unchecked),
         }
     }
@@ -89,8 +95,6 @@ pub(super) struct Node<'a> {
     effort: Effort,
     is_in_process: bool,
     allowed: u32,
-    /// When the attempt is abandoned, if that is before the reader's own limit.
-    end: Option<Instant>,
     pub(super) extras: Extras,
     /// Whether the attempt has stopped for a reason that does not lie in its statement.
     pub(super) lacks_pages: bool,
@@ -99,30 +103,17 @@ pub(super) struct Node<'a> {
 
 impl<'a> Node<'a> {
     #[inline]
-    pub(super) fn new(connection: &'a mut Connection, effort: Effort, allowed: u32, began: Instant) -> Self {
+    pub(super) fn new(connection: &'a mut Connection, effort: Effort, allowed: u32) -> Self {
         let is_in_process = connection.conn().is_ok_and(|conn| conn.is_in_process());
-        let (allowed, end) = match effort {
-            Effort::Usual { .. } => (allowed, is_in_process.then(|| began + LONGEST_IN_NODE)),
-            Effort::AtOnce { until } => (0, Some(until)),
-        };
         Self {
             connection,
             effort,
             is_in_process,
             allowed,
-            end,
             extras: Extras::default(),
             lacks_pages: false,
             failure: None,
         }
-    }
-
-    /// Runs `work` outside the attempt's time.
-    fn untimed<T>(&mut self, work: impl FnOnce(&mut Self) -> T) -> T {
-        let began = Instant::now();
-        let result = work(self);
-        self.end = self.end.map(|end| end + began.elapsed());
-        result
     }
 
     /// Sends `request`. `take` returns None for an answer of the wrong kind.
@@ -132,8 +123,7 @@ impl<'a> Node<'a> {
             return None;
         };
         self.extras.requests += 1;
-        let taken = self.untimed(|node| {
-            let conn = node.connection.conn()?;
+        let taken = self.connection.conn().and_then(|conn| {
             conn.mark_next_as_workers();
             match conn.call(request, deadline) {
                 Ok(Response::Failure { code, message }) => Err(refused(&Statement::READ, code, message)),
@@ -156,7 +146,7 @@ impl<'a> Node<'a> {
         if is_current(&known) {
             return Some(known);
         }
-        let known = pool::with(database, |it| it.cache.state())?;
+        let known = pool::with(database, self.effort, |it| it.cache.state())?;
         match is_current(&known) {
             true => Some(known),
             false => self.ask_for_state(database, known, basis),
@@ -174,13 +164,13 @@ impl<'a> Node<'a> {
             Response::Version(update) => Some((update.position, pool::fill(database, |it| it.learn(&known, update)))),
             _ => None,
         })?;
+        self.extras.has_asked_version = true;
         self.connection.worker().lineage = Some((position.lineage, Instant::now()));
         self.connection.conn().ok()?.note_version(position.index);
         let Effort::Usual { deadline } = self.effort else {
             return None;
         };
-        let cluster = self.untimed(|node| {
-            let conn = node.connection.conn()?;
+        let cluster = self.connection.conn().and_then(|conn| {
             // A new cluster may have got its id after the session has connected.
             let cluster = shared_state::watch(conn, deadline).and_then(|()| conn.cluster(1, deadline));
             cluster.map_err(|broken| not_run(&broken))
@@ -231,7 +221,7 @@ impl<'a, 'b> View<'a, 'b> {
                 // A new counter makes SQLite drop its own pages.
                 kept.counter = kept.counter.wrapping_add(1);
                 let first = self.read_header(kept.counter)?;
-                let changes = pool::with(self.database, |it| it.schema_changes)?;
+                let changes = pool::with(self.database, self.node.effort, |it| it.schema_changes)?;
                 // The cookie of a deleted database starts again, but its history differs.
                 let has_schema = shown.is_some_and(|(state, header, _)| {
                     state.has_history_of(&self.state) && cookie(&header) == cookie(&self.header)
@@ -245,18 +235,28 @@ impl<'a, 'b> View<'a, 'b> {
                 (kept.shown, kept.schema_changes) = (Some((self.state, self.header, self.size)), changes);
             }
         }
-        if kept.reader.is_none() {
-            let end = self.node.end.take();
+        let (limit, may_compile) = match self.node.effort {
+            Effort::Usual { .. } if self.node.is_in_process => (Limit::Processor(LONGEST_IN_NODE), true),
+            Effort::Usual { .. } => (Limit::Processor(LONGEST), true),
+            Effort::AtOnce { until } => (Limit::Until(until), false),
+        };
+        if kept.reader.is_none() && may_compile {
             self.is_loading_schema = true;
-            kept.reader = Reader::open(&mut self);
+            kept.reader = Reader::open(&mut self, Limit::Processor(LONGEST));
             self.is_loading_schema = false;
-            self.node.end = end.map(|_| Instant::now() + LONGEST_IN_NODE);
         }
         let reader = kept.reader.as_mut()?;
         let before = reader.bytes();
+        let query = Query {
+            sql,
+            request,
+            describes,
+            limit,
+            may_compile,
+        };
         let answer = match self.pending {
-            Some(_) => reader.query_traced(&mut self, sql, request, describes),
-            None => reader.query(&mut self, sql, request, describes),
+            Some(_) => reader.query_traced(&mut self, query),
+            None => reader.query(&mut self, query),
         };
         self.node.extras.has_compiled = reader.bytes() != before;
         answer.filter(|it| self.is_fresh(&it.pages))
@@ -288,7 +288,7 @@ impl<'a, 'b> View<'a, 'b> {
         if self.is_loading_schema && number != 1 {
             pool::fill(database, |it| it.schema_pages.insert(number))?;
         }
-        let is_cached = pool::with(database, |it| {
+        let is_cached = pool::with(database, self.node.effort, |it| {
             it.cache.get(number, &state).map(|page| *into = *page).is_some()
         })?;
         if is_cached {
@@ -325,10 +325,6 @@ fn cookie(header: &[u8; HEADER_SIZE]) -> &[u8] {
 impl Pages for View<'_, '_> {
     fn size(&self) -> u64 {
         u64::from(self.size) * PAGE_SIZE as u64
-    }
-
-    fn is_late(&self, now: Instant) -> bool {
-        self.node.end.is_some_and(|end| now >= end)
     }
 
     /// SQLite reads either a whole page or a part of the header.

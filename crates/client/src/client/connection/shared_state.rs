@@ -6,6 +6,12 @@ use super::{Broken, Conn, garbled};
 use crate::pages::{DatabaseKey, Pending};
 use crate::wire::{Location, Profile, Request};
 
+/// How long a client waits for the node to finish updating its shared memory. After that, the client sends a request instead.
+///
+/// While the node handles a request, it marks its shared memory as being updated. If clients did not wait, each request would
+/// therefore cause other clients to send requests too.
+const PATIENCE: Duration = Duration::from_micros(50);
+
 /// Selects an applied log index in a node's shared memory.
 #[derive(Clone, Copy)]
 pub enum Published {
@@ -19,8 +25,9 @@ pub enum Published {
 
 /// A node's shared memory. After None or false, the caller must send a request instead.
 pub trait SharedMemory: Send + Sync {
-    fn index(&self, wanted: Published) -> Option<u64>;
-    /// See `PendingPages::look`. Waits for at most `patience` while the node works.
+    /// Waits for at most `patience` while the node works.
+    fn index(&self, wanted: Published, patience: Duration) -> Option<u64>;
+    /// See `PendingPages::look`. Waits like `index`.
     fn pending(&self, database: DatabaseKey, patience: Duration) -> Option<Pending>;
     /// See `PendingPages::spare`.
     fn spares(&self, pending: Pending, index: u64, pages: &[u32]) -> bool;
@@ -102,8 +109,8 @@ impl Conn {
     }
 
     /// Returns an index from the shared memory of the node.
-    pub fn published(&self, wanted: Published) -> Option<u64> {
-        self.shared_memory()?.index(wanted)
+    fn published(&self, wanted: Published) -> Option<u64> {
+        self.shared_memory()?.index(wanted, PATIENCE)
     }
 
     /// Returns true if this process has turned out to be unable to read that memory.
