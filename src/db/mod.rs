@@ -44,7 +44,7 @@ pub(crate) use crate::db::handles::prepared_statement::PreparedStatement;
 pub(crate) use crate::db::handles::request::{Action, Answer, Manner, Wanted};
 pub(crate) use crate::db::handles::rows::{Next, ResultRows};
 pub(crate) use crate::db::handles::session::{Mode, SharedSession, Subscription};
-pub(crate) use crate::db::handles::watch::Watcher;
+pub(crate) use crate::db::handles::watch::{Until, Watcher};
 pub(crate) use crate::db::lease::{Home as LeaseHome, Lease};
 pub(crate) use crate::db::outdated_indexes::OutdatedIndexes;
 pub(crate) use crate::db::session::columns::Column;

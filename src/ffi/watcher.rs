@@ -3,7 +3,7 @@
 use std::ffi::{c_char, c_int, c_void};
 use std::time::Duration;
 
-use crate::db::{BoundStatement, SharedSession, Watcher};
+use crate::db::{BoundStatement, SharedSession, Until, Watcher};
 use crate::error::{Error, Kind};
 use crate::ffi::guard::{guard_on, guard_release, remove_with_error, with};
 use crate::ffi::{args, dqlitepy_handle, dqlitepy_value, object, rows_handle};
@@ -98,17 +98,19 @@ pub unsafe extern "C" fn dqlitepy_watcher_open_request(
 
 /// Returns the query's rows: at the first call the present ones, and later only if they differ from the last ones.
 ///
-/// The query runs again only after this function or dqlitepy_queue_watcher_await has asked for rows, so a slow caller gets fewer
-/// results and causes no backlog. If several threads wait, one of them gets the rows. Later reads of the watcher's session see at
-/// least the state of these rows, in every read mode.
+/// The query runs only while a call or a request waits, so a slow caller gets fewer results and causes no backlog. The answer
+/// covers all commits that the leader has reported before the call. If several threads wait, one of them gets the rows. Later reads
+/// of the watcher's session see at least the state of these rows, in every read mode.
 ///
 /// @param watcher the watcher
-/// @param wait_ms how long to wait. A run that has not ended by then continues, and a later call gets its rows
+/// @param wait_ms how long to wait for a change
 /// @param rows_out receives the rows, which are all in memory; the caller closes them with dqlitepy_rows_close. 0 on failure
-/// @note Blocks for `wait_ms` at most. dqlitepy_watcher_close ends the wait.
-/// @return DQLITEPY_OK or DQLITEPY_TIMEOUT (no new rows). DQLITEPY_NOLEADER if no leader has answered for the session's timeout, at
-///   most 4 s later; the watcher continues after it. DQLITEPY_SHUTDOWN if the watcher was closed during the call. Any other error,
-///   such as an SQL error or the stop of the session's node, ends the watcher, and each later call returns it again
+/// @note Blocks for `wait_ms`, and then until the query has run if a commit may have changed its rows. dqlitepy_watcher_close and
+///   dqlitepy_session_interrupt end the wait.
+/// @return DQLITEPY_OK or DQLITEPY_TIMEOUT (no new rows). The watcher continues after DQLITEPY_INTERRUPTED, after DQLITEPY_NOLEADER
+///   (no leader has answered for the session's timeout; at most 4 s later), and after an SQL error with SQLite's code 9 (the query
+///   takes longer than that timeout). DQLITEPY_SHUTDOWN if the watcher was closed during the call. Any other error, such as another
+///   SQL error or the stop of the session's node, ends the watcher, and each later call returns it again
 /// @since 0.11.0
 ///
 /// # Safety
@@ -124,14 +126,41 @@ pub unsafe extern "C" fn dqlitepy_watcher_next(
         watcher,
         with(unsafe { args::out(rows_out, "rows_out") }, |out| {
             let rows = object::<Watcher>(watcher)?.next(Duration::from_millis(wait_ms.into()))?;
-            *out = rows_handle(rows.ok_or_else(|| Error::new(Kind::Timeout, "the watched query has no new rows"))?)?;
+            *out = rows_handle(rows.ok_or_else(unchanged)?)?;
             Ok(())
         }),
     )
 }
 
-/// Queues a request that completes when dqlitepy_watcher_next has rows or an error. Call that function with a `wait_ms` of 0 then,
-/// and submit this request again if it returns DQLITEPY_TIMEOUT.
+fn unchanged() -> Error {
+    Error::new(Kind::Timeout, "the watched query has no new rows")
+}
+
+/// Like dqlitepy_watcher_next, for the moment at which dqlitepy_queue_watcher_await or dqlitepy_queue_watcher_refresh has completed.
+/// It never runs the query, so at other times its answer may be outdated.
+///
+/// @param watcher the watcher
+/// @param rows_out as for dqlitepy_watcher_next
+/// @note Does not block.
+/// @return as dqlitepy_watcher_next
+/// @since 0.11.0
+///
+/// # Safety
+/// `rows_out` is NULL or writable.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_watcher_take(watcher: dqlitepy_handle, rows_out: *mut dqlitepy_handle) -> c_int {
+    // SAFETY: the caller's promise.
+    guard_on(
+        watcher,
+        with(unsafe { args::out(rows_out, "rows_out") }, |out| {
+            *out = rows_handle(object::<Watcher>(watcher)?.take()?.ok_or_else(unchanged)?)?;
+            Ok(())
+        }),
+    )
+}
+
+/// Queues a request that completes when the watcher has new rows or an error. Call dqlitepy_watcher_take then, and submit this
+/// request again if that returns DQLITEPY_TIMEOUT.
 ///
 /// The result carries no rows, so cancelling the request or dropping its result loses nothing. The request has no time limit and
 /// occupies no thread. It fails with DQLITEPY_SHUTDOWN when the watcher is closed.
@@ -146,7 +175,28 @@ pub unsafe extern "C" fn dqlitepy_watcher_next(
 pub extern "C" fn dqlitepy_queue_watcher_await(queue: dqlitepy_handle, token: u64, watcher: dqlitepy_handle) -> c_int {
     guard_on([queue, watcher], || {
         let (place, watcher) = (object::<Queue>(queue)?.reserve()?, object::<Watcher>(watcher)?);
-        place.await_notice(token, |notice| watcher.on_ready(notice))
+        place.await_notice(token, |notice| watcher.on_ready(Until::NewRows, notice))
+    })
+}
+
+/// Like dqlitepy_queue_watcher_await, but also completes once the rows are known to be unchanged. With dqlitepy_watcher_take, it
+/// does what dqlitepy_watcher_next does with a `wait_ms` of 0.
+///
+/// @param queue the queue
+/// @param token is returned with the result
+/// @param watcher the watcher
+/// @note Does not block.
+/// @return as described for dqlitepy_queue_open
+/// @since 0.11.0
+#[unsafe(no_mangle)]
+pub extern "C" fn dqlitepy_queue_watcher_refresh(
+    queue: dqlitepy_handle,
+    token: u64,
+    watcher: dqlitepy_handle,
+) -> c_int {
+    guard_on([queue, watcher], || {
+        let (place, watcher) = (object::<Queue>(queue)?.reserve()?, object::<Watcher>(watcher)?);
+        place.await_notice(token, |notice| watcher.on_ready(Until::Refreshed, notice))
     })
 }
 

@@ -20,6 +20,8 @@ SCHEMA = f"""
 CREATE TABLE a (id INTEGER PRIMARY KEY, n, padding);
 CREATE TABLE b (id INTEGER PRIMARY KEY, n, padding);
 CREATE TABLE c (id PRIMARY KEY, n, padding) WITHOUT ROWID;
+CREATE TABLE rounds (n);
+INSERT INTO rounds VALUES (0);
 CREATE VIRTUAL TABLE words USING fts5(body);
 CREATE VIEW v AS SELECT id, n FROM a WHERE n = 0;
 WITH RECURSIVE k(id) AS (SELECT 1 UNION ALL SELECT id + 2 FROM k WHERE id < {KEYS})
@@ -29,19 +31,26 @@ INSERT INTO c SELECT * FROM a;
 """
 # An error or an unexpected end would show among the results.
 WATCHERS = """
-results = []
-def collect(watcher, into, pause):
+results, lazy = [], []
+def collect(watcher, into, pause, polls):
     try:
-        for rows in watcher:
-            into.append(rows)
+        while True:
+            if (rows := watcher.poll(0.001) if polls else next(watcher)) is not None:
+                into.append(rows)
             threading.Event().wait(pause)
     except Exception as error:
         into.append(repr(error))
 def watch(connection, queries):
     for at, (sql, parameters) in enumerate(queries):
         results.append([])
-        arguments = connection.watch(sql, parameters), results[-1], 0.02 * (at % 4 == 3)
+        arguments = connection.watch(sql, parameters), results[-1], [0, 0, 0.1, 0.02][at % 4], at % 4 == 2
+        lazy.append([connection.watch(sql, parameters), None])
         threading.Thread(target=collect, args=arguments, daemon=True).start()
+def poll_once(chosen):
+    for at in chosen:
+        rows = lazy[at][0].poll()
+        lazy[at][1] = lazy[at][1] if rows is None else rows
+    return [lazy[at][1] for at in chosen]
 """
 
 
@@ -61,6 +70,7 @@ def random_queries(rng):
         ("SELECT count(*), max(id) FROM v", []),
         ("SELECT rowid FROM words WHERE words MATCH ? ORDER BY rowid", [rng.choice(WORDS)]),
         ("SELECT * FROM pragma_user_version", []),
+        ("SELECT n FROM rounds", []),
     ]
 
 
@@ -191,6 +201,15 @@ class Scene:
                 assert rows != earlier and rows in states[position:], (self.queries[at], rows, results, states)
                 position = states.index(rows, position)
 
+    def await_reports(self, number):
+        """Waits until each process has heard of all commits. A run for an earlier report may show the first mark too soon."""
+        for mark in (2 * number + 1, 2 * number + 2):
+            self.in_transaction([sql := f"UPDATE rounds SET n = {mark}"])
+            self.model.execute(sql)
+            self.note_state()
+            for process in self.watching():
+                wait_until(lambda process=process, mark=mark: process("results[-1][-1:]") == [[[mark]]], 30)
+
     def await_all(self):
         latest = [states[-1:] for states in self.history]
         for process in self.watching():
@@ -198,6 +217,9 @@ class Scene:
                 wait_until(lambda process=process: process("[it[-1:] for it in results]") == latest, 30)
             assert dict(enumerate(process("[it[-1:] for it in results]"))) == dict(enumerate(latest)), self.queries
             self.check(process)
+            # One poll must do, after a pause of any length.
+            chosen = [at for at in range(len(latest)) if self.rng.random() < 0.4]
+            assert process(f"poll_once({chosen})") == [latest[at][0] for at in chosen], self.queries
 
 
 def script(statements):
@@ -224,4 +246,5 @@ def test_each_watcher_ends_with_the_right_rows_and_each_result_has_existed(tmp_p
             rng.shuffle(steps)
             for step in steps:
                 getattr(scene, step)()
+            scene.await_reports(number)
             scene.await_all()

@@ -4,7 +4,7 @@ import asyncio
 import datetime
 import os
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import ExitStack, closing
 
 import pytest
 import sqlalchemy as sa
@@ -14,6 +14,7 @@ from support.wire import statement_calls
 
 import libdqlitepy as db
 from libdqlitepy import aio
+from libdqlitepy._binding.waiting import Request
 from libdqlitepy.sqlalchemy import async_watch, watch
 
 SCHEMA = "CREATE TABLE t (id INTEGER PRIMARY KEY, n); INSERT INTO t VALUES (1, 10), (2, 20); CREATE TABLE other (a)"
@@ -73,14 +74,104 @@ def test_neither_idle_time_nor_other_tables_cause_statements(node, reader, write
     assert [calls - before[sql] for sql, calls in statement_calls(node.address).items() if "by_key" in sql] == [1]
 
 
+def running(node, word):
+    with db.Client([node.address]) as client:
+        return sum(word in (it.statement or "") for it in client.sessions().sessions)
+
+
 def test_a_commit_during_a_run_causes_another_one(node, writer):
     slow = "WITH RECURSIVE k(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM k WHERE i < n * 100000) SELECT max(i) FROM k"
     watcher = writer.watch(f"SELECT n, ({slow}) > 0 FROM t WHERE id = 1")
-    assert watcher.poll() is None
-    with db.Client([node.address]) as client:
-        wait_until(lambda: any("RECURSIVE" in (it.statement or "") for it in client.sessions().sessions))
-    writer.execute("UPDATE t SET n = 0")
-    assert [watcher.poll(60), watcher.poll(60)] == [[(10, 1)], [(0, 1)]]
+    with ThreadPoolExecutor() as threads:
+        first = threads.submit(watcher.poll, 60)
+        wait_until(lambda: running(node, "RECURSIVE"))
+        writer.execute("UPDATE t SET n = 0")
+        assert [first.result(60), watcher.poll(60)] == [[(10, 1)], [(0, 1)]]
+
+
+def poll_in_c(watcher):
+    rows = db._library.Handle()
+    code = db._library.lib.dqlitepy_watcher_next(watcher._handle, 0, rows)
+    if rows.value:
+        db._library.lib.dqlitepy_rows_close(rows)
+    return code
+
+
+def test_a_poll_covers_the_reported_commits(reader, writer):
+    watcher, in_c, sentinel = (reader.watch("SELECT n FROM t WHERE id = 1") for _ in range(3))
+
+    def commit(n):
+        writer.execute("UPDATE t SET n = ?", [n])
+        assert next(sentinel) == [(n,)]
+
+    assert watcher.poll() == [(10,)]
+    commit(1)
+    assert [watcher.poll(), watcher.poll()] == [[(1,)], None]
+    assert [poll_in_c(in_c), poll_in_c(in_c)] == [db.errors.OK, db.errors.TIMEOUT]
+    # A wait that ends early can leave rows behind.
+    for last, expected in [(50, [(50,)]), (50, None)]:
+        with Request(db._library.lib.dqlitepy_queue_watcher_await, watcher._handle) as request:
+            commit(2)
+            assert request.wait(60)
+        commit(last)
+        assert watcher.poll() == expected
+
+
+ENDLESS = "WITH RECURSIVE endless(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM endless) SELECT count(*) FROM endless"
+
+
+def test_slow_watchers_delay_the_others_only_until_they_are_closed(node, database, writer):
+    good = writer.watch("SELECT n FROM t WHERE id = 1", timeout=0.01)
+    next(good)
+    slow = db.connect(node, database, timeout=60)
+    with ThreadPoolExecutor(5) as threads:
+        for _ in range(4):
+            threads.submit(next, slow.watch(ENDLESS))
+        wait_until(lambda: running(node, "endless") == 4)
+        version = writer.database_version()
+        writer.execute("UPDATE t SET n = 0")
+        writer.wait_for_change(version)
+
+        def first_difference():
+            return next(rows for rows in good if rows != [(10,)])
+
+        waiting = threads.submit(first_difference)
+        slow.close()
+        try:
+            assert waiting.result(20) == [(0,)]
+        finally:
+            good.close()
+    wait_until(lambda: running(node, "endless") == 0)
+
+
+def test_a_query_that_outlasts_the_timeout_is_called_too_slow(node, database, writer):
+    with closing(db.connect(node, database, timeout=0.5)) as hasty:
+        watcher = hasty.watch(f"SELECT CASE WHEN n THEN ({ENDLESS}) END FROM t WHERE id = 1")
+        with pytest.raises(db.OperationalError, match="watched query is too slow") as raised:
+            watcher.poll(60)
+        assert not isinstance(raised.value, db.NoLeaderError)
+        writer.execute("UPDATE t SET n = 0")
+        assert next(watcher) == [(None,)]
+
+
+@pytest.mark.parametrize("in_c", [False, True])
+def test_an_interrupt_ends_the_wait_but_not_the_watcher(reader, writer, in_c):
+    watcher = reader.watch("SELECT count(*) FROM t")
+    next(watcher)
+
+    def wait():
+        if in_c:
+            return db._library.lib.dqlitepy_watcher_next(watcher._handle, 10_000, db._library.Handle())
+        with pytest.raises(db.Error) as raised:
+            watcher.poll(10)
+        return raised.value.code
+
+    with ThreadPoolExecutor() as threads:
+        waiting = threads.submit(wait)
+        wait_until(lambda: reader.interrupt() or waiting.done(), 60)
+        assert waiting.result() == db.errors.INTERRUPTED
+    writer.execute("DELETE FROM t")
+    assert next(watcher) == [(0,)]
 
 
 def test_the_timeout_repeats_the_rows(reader):
@@ -110,10 +201,13 @@ def test_a_restricted_connection_keeps_its_restriction(reader, writer):
     sql = "SELECT count(*) > 0 FROM pragma_cell_size_check"
     unrestricted = writer.watch(sql)
     assert next(unrestricted) == [(1,)]
+    earlier = reader.watch(sql)
     reader.restrict("read_only")
     assert next(reader.watch("SELECT count(*) FROM t")) == [(2,)]
-    with pytest.raises(db.Error, match="not authorized"):
-        next(reader.watch(sql))
+    for watcher in (reader.watch(sql), earlier):
+        with pytest.raises(db.Error, match="not authorized"):
+            next(watcher)
+    assert next(writer.watch(sql)) == [(1,)]
 
 
 def test_a_long_result_counts_whole_and_obeys_the_limit(reader, writer):
@@ -159,6 +253,24 @@ def test_the_clock_and_random_are_refused_also_through_views(writer):
     assert next(writer.watch("WITH changes(a, v0) AS (SELECT ?, date(?)) SELECT a, v0 FROM changes", ["now", 0]))
 
 
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "SELECT n FROM t INDEXED BY i, dice",
+        "SELECT 1 FROM t AS by, dice",
+        "SELECT 1 FROM t AS with, dice",
+        "SELECT datetime(x) FROM (SELECT 'now' x)",
+        "SELECT datetime(a) FROM other",
+        "SELECT datetime('n' || 'ow') FROM pragma_user_version",
+    ],
+)
+def test_a_hidden_clock_or_random_is_refused(reader, writer, sql):
+    writer.executescript("CREATE INDEX i ON t (n); CREATE VIEW dice AS SELECT random(); INSERT INTO other VALUES ('now')")
+    with pytest.raises(db.ProgrammingError, match="cannot be watched"):
+        next(reader.watch(sql))
+    assert next(reader.watch("SELECT date(n) IS NULL FROM t")) == [(0,), (0,)]
+
+
 def test_writes_are_refused(writer):
     for sql in (
         "DELETE FROM t RETURNING n",
@@ -183,7 +295,7 @@ def test_an_error_ends_only_its_watcher(writer, body, message):
     assert next(other) == [(0,)]
 
 
-def watcher_threads():
+def watcher_threads(name="dqlite-watcher"):
     names = []
     for thread in os.listdir("/proc/self/task"):
         try:
@@ -191,7 +303,7 @@ def watcher_threads():
                 names.append(file.read().strip())
         except OSError:  # it has ended
             pass
-    return names.count("dqlite-watcher")
+    return names.count(name)
 
 
 def test_watchers_share_threads_and_can_be_closed_from_others(node, database, writer):
@@ -210,6 +322,28 @@ def test_watchers_share_threads_and_can_be_closed_from_others(node, database, wr
         with pytest.raises(db.ProgrammingError, match="connection is closed"):
             failed.result(60)
     wait_until(lambda: watcher_threads() == 0)
+
+
+@pytest.mark.parametrize("how", ["connect", "open"])
+def test_clients_of_one_cluster_share_their_threads(node, database, writer, how):
+    def connect(addresses):
+        return db.open(database, cluster=addresses) if how == "open" else db.connect(addresses=addresses, database=database)
+
+    def watch_on(connection):
+        watcher = connection.watch("SELECT count(*) FROM t")
+        assert next(watcher) == [(2,)]
+        return watcher
+
+    wait_until(lambda: watcher_threads("dqlite-changes") == 0)
+    with ExitStack() as stack:
+        with closing(connect([node.address])) as first:
+            watchers = [watch_on(first)]
+            watchers += [watch_on(stack.enter_context(closing(connect([node.address])))) for _ in range(4)]
+            assert watcher_threads("dqlite-changes") == 1
+            watchers.append(watch_on(stack.enter_context(closing(connect([node.address, free_address()])))))
+            assert watcher_threads("dqlite-changes") == 2
+        writer.execute("DELETE FROM t")
+        assert next(watchers[1]) == [(0,)]
 
 
 def test_without_a_leader_it_raises_and_then_continues(tmp_path):

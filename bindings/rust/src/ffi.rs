@@ -231,7 +231,9 @@ unsafe extern "C" {
     pub(crate) fn dqlitepy_session_set_lease(session: u64, lease: u64) -> c_int;
     pub(crate) fn dqlitepy_watcher_open(session: u64, sql: *const c_char, sql_size: i64, values: *const RawValue, count: u64, watcher_out: *mut u64) -> c_int;
     pub(crate) fn dqlitepy_watcher_next(watcher: u64, wait_ms: u32, rows_out: *mut u64) -> c_int;
+    pub(crate) fn dqlitepy_watcher_take(watcher: u64, rows_out: *mut u64) -> c_int;
     pub(crate) fn dqlitepy_queue_watcher_await(queue: u64, token: u64, watcher: u64) -> c_int;
+    pub(crate) fn dqlitepy_queue_watcher_refresh(queue: u64, token: u64, watcher: u64) -> c_int;
     pub(crate) fn dqlitepy_watcher_close(watcher: u64) -> c_int;
     pub(crate) fn dqlitepy_session_reset(session: u64) -> c_int;
     pub(crate) fn dqlitepy_session_state(session: u64, flags_out: *mut c_int, saved_out: *mut *mut c_char) -> c_int;

@@ -270,11 +270,19 @@ impl Queue {
         })
     }
 
-    /// Submits a wait until [`Watcher::poll`] has rows or an error. Its result is a [`Reply::Done`], so a cancellation loses no rows.
+    /// Submits a wait until [`Watcher::take_rows`] has rows or an error. Its result is a [`Reply::Done`], so a cancellation loses no rows.
     pub fn await_watcher(&self, watcher: &Watcher) -> Result<Token> {
         // SAFETY: the function takes any numbers.
         self.submit(Expected::Done, |queue, token| unsafe {
             ffi::dqlitepy_queue_watcher_await(queue, token, watcher.handle)
+        })
+    }
+
+    /// Like [`Queue::await_watcher`], but also ends once the rows are known to be unchanged.
+    pub fn refresh_watcher(&self, watcher: &Watcher) -> Result<Token> {
+        // SAFETY: the function takes any numbers.
+        self.submit(Expected::Done, |queue, token| unsafe {
+            ffi::dqlitepy_queue_watcher_refresh(queue, token, watcher.handle)
         })
     }
 

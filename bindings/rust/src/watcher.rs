@@ -13,8 +13,8 @@ use crate::value::Value;
 
 /// A watched query. It misses no lasting change, but may skip states in between.
 ///
-/// A shared reference iterates over the results, until the watcher is closed. After an error other than
-/// [`NoLeader`](ErrorKind::NoLeader), each later item is that error again.
+/// A shared reference iterates over the results, until the watcher is closed. It continues after
+/// [`NoLeader`](ErrorKind::NoLeader), an interrupt and a query that was too slow. After another error, each later item is that error.
 #[derive(Debug)]
 pub struct Watcher {
     pub(crate) handle: u64,
@@ -35,14 +35,27 @@ impl Connection {
     }
 }
 
+fn new_rows(handle: Result<u64>) -> Result<Option<Rows<'static>>> {
+    match handle {
+        Err(error) if error.kind() == ErrorKind::Timeout => Ok(None),
+        other => other.and_then(Rows::new).map(Some),
+    }
+}
+
 impl Watcher {
     /// Returns the rows if they differ from the last ones, or `None` if they have not after `wait`. No call on them blocks.
+    /// If a commit may have changed them, this also waits until the query has run.
     pub fn poll(&self, wait: Duration) -> Result<Option<Rows<'static>>> {
         // SAFETY: `output` passes a writable place.
-        match output(|out| unsafe { ffi::dqlitepy_watcher_next(self.handle, milliseconds(wait), out) }) {
-            Err(error) if error.kind() == ErrorKind::Timeout => Ok(None),
-            other => other.and_then(Rows::new).map(Some),
-        }
+        new_rows(output(|out| unsafe {
+            ffi::dqlitepy_watcher_next(self.handle, milliseconds(wait), out)
+        }))
+    }
+
+    /// Returns the new rows after a queue's request for this watcher has completed. Does not block, and never runs the query.
+    pub fn take_rows(&self) -> Result<Option<Rows<'static>>> {
+        // SAFETY: `output` passes a writable place.
+        new_rows(output(|out| unsafe { ffi::dqlitepy_watcher_take(self.handle, out) }))
     }
 
     /// Ends the watcher, and the calls that other threads make on it.

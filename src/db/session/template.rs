@@ -18,7 +18,7 @@ pub(in crate::db) struct Template {
     pragmas: Vec<(String, String)>,
     column_info: bool,
     fence: Option<Fence>,
-    restriction: Restriction,
+    pub(in crate::db) restriction: Restriction,
     replay_limit: u64,
     refusal_if_unused: Option<String>,
     undecided: Arc<Mutex<Option<Writer>>>,

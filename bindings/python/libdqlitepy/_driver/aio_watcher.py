@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from contextlib import suppress
 from typing import Any
 
 from libdqlitepy import errors
@@ -21,16 +20,21 @@ class AsyncWatcher(BaseWatcher):
     _queue: Queue
 
     async def poll(self, timeout: float | None = 0) -> list[Any] | None:
-        """Returns the rows if they differ from the last ones, and None if they have not after `timeout` seconds."""
+        """As poll() of a watcher that waits."""
         check_wait(0, timeout)
         deadline = time.monotonic() + (math.inf if timeout is None else timeout)
         await asyncio.sleep(0)  # a loop must let other tasks run, even if it never has to wait
         with self._explaining_close():
-            while (rows := self._take()) is None and (left := deadline - time.monotonic()) > 0:
+            while (left := deadline - time.monotonic()) > 0:
                 request = self._queue.request(lib.dqlitepy_queue_watcher_await, self._handle)
-                with suppress(asyncio.TimeoutError):
+                try:
                     await asyncio.wait_for(request, None if timeout is None else left)
-            return rows
+                except asyncio.TimeoutError:
+                    break
+                if (rows := self._take()) is not None:
+                    return rows
+            await self._queue.request(lib.dqlitepy_queue_watcher_refresh, self._handle)
+            return self._take()
 
     def __aiter__(self) -> AsyncWatcher:
         return self

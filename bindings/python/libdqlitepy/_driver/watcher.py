@@ -43,6 +43,7 @@ class BaseWatcher:
         self._connection, self._timeout = connection, timeout
         self._rows: list[Any] | None = None  # the latest ones, if the timeout may have to repeat them
         self._closed_by: str | None = None
+        self._waits: set[Request] = set()  # a connection's set, if its interrupt() concerns this watcher
 
     def close(self) -> None:
         """Ends the iteration, also if another thread or task is waiting in it."""
@@ -53,6 +54,7 @@ class BaseWatcher:
         self._close()
 
     def _end_with(self: W, connection: BaseConnection) -> W:
+        self._waits = getattr(connection, "_waits", self._waits)
         connection._watchers.add(weakref.ref(self, connection._watchers.discard))
         if not connection._session:  # its close() may have missed this watcher
             self._end("connection")
@@ -68,10 +70,10 @@ class BaseWatcher:
             raise
 
     def _take(self) -> list[Any] | None:
-        """Returns the new rows, if the library has them."""
+        """Returns the new rows, if the request that has just ended has found any."""
         cursor = BaseCursor(self._connection)
         try:
-            if (code := lib.dqlitepy_watcher_next(self._handle, 0, cursor._rows)) == errors.TIMEOUT:
+            if (code := lib.dqlitepy_watcher_take(self._handle, cursor._rows)) == errors.TIMEOUT:
                 return None
             check(code)
             cursor._describe(self._statement)
@@ -102,14 +104,28 @@ class Watcher(BaseWatcher):
     """The result of `watch`: an iterator of lists of rows. The end of `with` closes it."""
 
     def poll(self, timeout: float | None = 0) -> list[Any] | None:
-        """Returns the rows if they differ from the last ones, and None if they have not after `timeout` seconds."""
+        """Returns the rows if they differ from the last ones, and None if they have not after `timeout` seconds.
+
+        If a commit may have changed them, it also waits until the query has run.
+        """
         check_wait(0, timeout)
         deadline = time.monotonic() + (math.inf if timeout is None else timeout)
         with self._explaining_close():
-            while (rows := self._take()) is None and (left := deadline - time.monotonic()) > 0:
-                with Request(lib.dqlitepy_queue_watcher_await, self._handle) as request:
-                    request.wait(left)
-            return rows
+            while (left := deadline - time.monotonic()) > 0:
+                if self._wait(lib.dqlitepy_queue_watcher_await, left) and (rows := self._take()) is not None:
+                    return rows
+            self._wait(lib.dqlitepy_queue_watcher_refresh, math.inf)
+            return self._take()
+
+    def _wait(self, function: Callable[..., int], seconds: float) -> bool:
+        with Request(function, self._handle) as request:
+            try:
+                self._waits.add(request)
+                if has_ended := request.wait(seconds):
+                    request.result()
+                return has_ended
+            finally:
+                self._waits.discard(request)
 
     def __iter__(self) -> Watcher:
         return self

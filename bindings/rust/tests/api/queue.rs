@@ -109,7 +109,7 @@ fn a_watcher_gives_its_rows_with_and_without_a_queue() -> TestResult {
     assert!(watcher.poll(Duration::ZERO)?.is_none() && queue.poll()?.is_none());
     it.db.execute_batch("INSERT INTO t VALUES (1)")?;
     reply(&queue, ready)??;
-    assert_eq!(number(watcher.poll(Duration::ZERO)?.ok_or("no rows")?)?, first + 1);
+    assert_eq!(number(watcher.take_rows()?.ok_or("no rows")?)?, first + 1);
     let ended = queue.await_watcher(&watcher)?;
     std::thread::scope(|scope| {
         scope.spawn(|| watcher.close());

@@ -157,6 +157,13 @@ impl Tls {
         Arc::clone(&self.current.read())
     }
 
+    /// Returns true if both present the same certificate and trust the same ones, also after their files have been renewed.
+    pub(crate) fn acts_like(&self, other: &Self) -> bool {
+        let (ours, theirs) = (&self.sources, &other.sources);
+        (&ours.certificate, &ours.key, &ours.pool) == (&theirs.certificate, &theirs.key, &theirs.pool)
+            && self.current().identity.pair.cert == other.current().identity.pair.cert
+    }
+
     /// Returns a line that proves that the owner of this certificate has made the statement.
     pub(crate) fn sign(&self, statement: &str) -> Option<String> {
         signature::sign(&self.current(), statement)

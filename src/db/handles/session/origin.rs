@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::SharedSession;
-use crate::client::{Connector, WakeSlot};
+use crate::client::{Connector, Wake, WakeSlot};
 use crate::db::session::Session;
 use crate::db::session::local_reads::ReadMode;
 use crate::db::session::template::Template;
 use crate::error::Result;
+use crate::statements::restriction::Restriction;
 
 pub(in crate::db::handles) struct Origin {
     /// Stands for the cluster and the certificate.
@@ -40,22 +41,33 @@ impl SharedSession {
         self.timeout.get()
     }
 
+    /// Waits for no call.
+    pub(in crate::db::handles) fn restriction(&self) -> Restriction {
+        self.template.lock().restriction
+    }
+
+    /// Calls `waker` if the session is interrupted or closed while the result exists. Returns None if it is closed already.
+    pub(in crate::db::handles) fn wake_on_interrupt(&self, waker: Box<dyn Wake>) -> Option<Arc<WakeSlot>> {
+        let slot = self.wake.child().ok()?;
+        slot.enter().and_then(|()| slot.watch(waker)).ok()?;
+        Some(slot)
+    }
+
     /// Makes later bounded reads see the state of the rows that a watcher has just given.
     pub(in crate::db::handles) fn note_watched_rows(&self) {
         self.reads.note_leader();
     }
 }
 
-impl PartialEq for Origin {
-    fn eq(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.connector, &other.connector)
+impl Origin {
+    /// Returns true if the sessions of this origin, which are in use, can run the queries of `other`.
+    pub(in crate::db::handles) fn serves(&self, other: &Self) -> bool {
+        (Arc::ptr_eq(&self.connector, &other.connector) || self.connector.can_replace(&other.connector))
             && self.database == other.database
             && self.read_mode == other.read_mode
             && self.template.reads_like(&other.template)
     }
-}
 
-impl Origin {
     pub(in crate::db::handles) fn database(&self) -> &str {
         &self.database
     }

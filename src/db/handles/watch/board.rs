@@ -1,11 +1,12 @@
 //! Decides which watched query runs next, and what its watcher gets. It does no I/O and takes no lock.
 //!
-//! A query runs only while its caller wants rows, so neither a slow caller nor a stream of commits causes a backlog. A run sees all
-//! changes that were reported before it began. The changes that are reported later are compared with the pages that it has read.
+//! A query runs only while a caller waits, so neither a slow caller nor a stream of commits causes a backlog. A run sees all changes
+//! that were reported before it began. The changes that are reported later are compared with the pages that it has read. A wait
+//! ends only with a result that covers the changes which were reported before the wait began.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::vet::Views;
 use crate::client::{Change, Changed, Touched};
@@ -15,6 +16,8 @@ use crate::error::{Error, Kind, Result};
 
 /// With more changed pages during one run, the query simply runs again.
 const MOST_MISSED: usize = 1 << 16;
+const BUSY: i32 = 5;
+const INTERRUPT: i32 = 9;
 
 /// The pages on which a result depends, in ascending order. None if they are not known.
 pub(super) type Footprint = Option<Vec<u32>>;
@@ -40,25 +43,42 @@ pub(super) struct Reading {
     pub(super) schema: Option<Schema>,
 }
 
+/// What ends a wait, apart from an error.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Until {
+    NewRows,
+    /// Also the knowledge that the rows are unchanged.
+    Refreshed,
+}
+
 enum Progress {
     /// The rows may differ from the last ones that were read.
     Stale,
     Queued,
-    /// With the changes that were reported meanwhile, if any.
-    Running(Option<Touched>),
+    Running {
+        /// The waiters with higher tickets have come during the run.
+        last_ticket: u64,
+        /// The changes that were reported during the run.
+        missed: Option<Touched>,
+    },
     Current(Footprint),
     Ended(Error),
+}
+
+struct Waiter {
+    ticket: u64,
+    until: Until,
+    notify: Changed,
 }
 
 struct Entry {
     query: Arc<BoundStatement>,
     progress: Progress,
-    /// Whether the caller has asked since it has last got something.
-    is_wanted: bool,
-    /// The hash of the last rows that were handed over, or are in `ready`.
-    hash: Option<u64>,
-    ready: Option<Result<VecDeque<Part>>>,
-    waiters: Vec<(u64, Changed)>,
+    /// The hash of the last rows that were handed over.
+    given: Option<u64>,
+    /// The result of the last run, unless its rows have that hash. Each run replaces it.
+    ready: Option<Result<(u64, VecDeque<Part>)>>,
+    waiters: Vec<Waiter>,
     /// When the watcher was opened or has last reported an outage.
     patient_since: Instant,
 }
@@ -90,7 +110,6 @@ fn is_touched(pages: &Footprint, touched: &Touched) -> bool {
 
 /// Returns true if a later run may succeed.
 pub(super) fn is_passing(error: &Error) -> bool {
-    const BUSY: i32 = 5;
     match error.kind() {
         Kind::Sql => error.sqlite_code() & 0xff == BUSY,
         Kind::Invalid | Kind::Misuse | Kind::NoMemory | Kind::Shutdown | Kind::Stopped => false,
@@ -104,21 +123,47 @@ fn closed() -> Error {
 
 /// Above all not Timeout, which means that the rows are unchanged.
 fn unknown(error: &Error) -> Error {
-    Error::new(Kind::NoLeader, error.message()).at("it is not known whether the watched rows have changed")
+    // The caller cannot follow the advice about the run's transaction.
+    let cause = error.message().split(". Call ROLLBACK").next().unwrap_or_default();
+    Error::new(Kind::NoLeader, cause).at("it is not known whether the watched rows have changed")
+}
+
+/// The watcher continues after it, because the cause may be a passing load.
+pub(super) fn too_slow(timeout: Duration) -> Error {
+    let text = format!(
+        "the watched query is too slow: it has not ended within the connection's timeout of {} ms. Make it cheaper, or raise \
+         that timeout",
+        timeout.as_millis()
+    );
+    Error::sql(INTERRUPT, text)
 }
 
 impl Entry {
-    fn overdue<'a>(&self, outage: Option<&'a (Instant, Error)>, now: Instant) -> Option<&'a Error> {
-        let (since, error) = outage?;
-        (now >= self.patient_since.max(*since) + self.query.session().timeout()).then_some(error)
+    /// Makes an outage the result, once in each timeout of the session. Returns true if it has.
+    fn report_if_overdue(&mut self, outage: Option<&(Instant, Error)>, now: Instant) -> bool {
+        let timeout = self.query.session().timeout();
+        let Some((_, error)) = outage.filter(|it| now >= self.patient_since.max(it.0) + timeout) else {
+            return false;
+        };
+        self.patient_since = now;
+        let has_dropped_rows = matches!(self.ready.replace(Err(unknown(error))), Some(Ok(_)));
+        if has_dropped_rows && matches!(self.progress, Progress::Current(_)) {
+            self.progress = Progress::Stale;
+        }
+        true
+    }
+
+    /// Returns true if a wait can end, provided that the last run is recent enough for it.
+    fn satisfies(&self, until: Until) -> bool {
+        self.ready.is_some() || until == Until::Refreshed
     }
 
     fn wake(&mut self) -> impl Iterator<Item = (Changed, Result<u64>)> {
-        self.waiters.drain(..).map(|(_, ready)| (ready, Ok(0)))
+        self.waiters.drain(..).map(|it| (it.notify, Ok(0)))
     }
 
     fn queue_if_due(&mut self, id: u64, queue: &mut VecDeque<u64>) {
-        if self.is_wanted && self.ready.is_none() && matches!(self.progress, Progress::Stale) {
+        if !self.waiters.is_empty() && matches!(self.progress, Progress::Stale) {
             self.progress = Progress::Queued;
             queue.push_back(id);
         }
@@ -131,8 +176,7 @@ impl Board {
         let entry = Entry {
             query,
             progress: Progress::Stale,
-            is_wanted: false,
-            hash: None,
+            given: None,
             ready: None,
             waiters: Vec::new(),
             patient_since: now,
@@ -143,7 +187,7 @@ impl Board {
 
     pub(super) fn remove(&mut self, id: u64) {
         let waiters = self.entries.remove(&id).into_iter().flat_map(|it| it.waiters);
-        self.woken.extend(waiters.map(|(_, ready)| (ready, Err(closed()))));
+        self.woken.extend(waiters.map(|it| (it.notify, Err(closed()))));
     }
 
     pub(super) fn has(&self, id: u64) -> bool {
@@ -154,42 +198,47 @@ impl Board {
         self.entries.is_empty()
     }
 
-    /// Hands over the new rows or the error. Without either, notes that the caller wants them.
-    pub(super) fn take(&mut self, id: u64, now: Instant) -> Result<Option<VecDeque<Part>>> {
+    /// Hands over the new rows or the error that the last run has left. They are recent only right after a wait.
+    pub(super) fn take(&mut self, id: u64) -> Result<Option<VecDeque<Part>>> {
         let entry = self.entries.get_mut(&id).ok_or_else(closed)?;
-        let ready = entry.ready.take();
-        entry.is_wanted = ready.is_none() || !entry.waiters.is_empty();
-        entry.queue_if_due(id, &mut self.queue);
-        match (ready, &entry.progress) {
-            (Some(ready), _) => ready.map(Some),
-            (None, Progress::Ended(error)) => Err(error.clone()),
-            (None, _) => entry.overdue(self.outage.as_ref(), now).map_or(Ok(None), |error| {
-                entry.patient_since = now;
-                Err(unknown(error))
-            }),
+        if let Progress::Ended(error) = &entry.progress {
+            return Err(error.clone());
         }
+        Ok(entry.ready.take().transpose()?.map(|(hash, parts)| {
+            entry.given = Some(hash);
+            parts
+        }))
     }
 
-    /// Registers a callback for the moment at which `take` has something, unless it has already.
-    pub(super) fn wait(&mut self, id: u64, now: Instant, ready: impl FnOnce() -> Changed) -> Result<Change> {
+    /// Registers a callback for the end of a wait, unless there is no need to wait.
+    pub(super) fn wait(
+        &mut self,
+        id: u64,
+        until: Until,
+        now: Instant,
+        notify: impl FnOnce() -> Changed,
+    ) -> Result<Change> {
         let entry = self.entries.get_mut(&id).ok_or_else(closed)?;
-        let has_failed =
-            matches!(entry.progress, Progress::Ended(_)) || entry.overdue(self.outage.as_ref(), now).is_some();
-        if entry.ready.is_some() || has_failed {
+        let is_over = match entry.progress {
+            Progress::Ended(_) => true,
+            Progress::Current(_) => entry.satisfies(until),
+            Progress::Stale | Progress::Queued | Progress::Running { .. } => false,
+        };
+        if entry.report_if_overdue(self.outage.as_ref(), now) || is_over {
             return Ok(Change::Made(0));
         }
         self.last_id += 1;
-        entry.waiters.push((self.last_id, ready()));
-        entry.is_wanted = true;
+        let (ticket, notify) = (self.last_id, notify());
+        entry.waiters.push(Waiter { ticket, until, notify });
         entry.queue_if_due(id, &mut self.queue);
-        Ok(Change::Awaited(self.last_id))
+        Ok(Change::Awaited(ticket))
     }
 
     /// Returns the callback, for the caller to drop without its lock.
     pub(super) fn forget(&mut self, id: u64, ticket: u64) -> Option<Changed> {
         let waiters = &mut self.entries.get_mut(&id)?.waiters;
-        let at = waiters.iter().position(|it| it.0 == ticket)?;
-        Some(waiters.swap_remove(at).1)
+        let at = waiters.iter().position(|it| it.ticket == ticket)?;
+        Some(waiters.swap_remove(at).notify)
     }
 
     /// Takes an answer of the leader.
@@ -201,18 +250,18 @@ impl Board {
             touched = &Touched::All;
         }
         for (id, entry) in &mut self.entries {
-            match (&mut entry.progress, touched) {
-                (Progress::Current(pages), _) if is_touched(pages, touched) => {
+            match &mut entry.progress {
+                Progress::Current(pages) if is_touched(pages, touched) => {
                     entry.progress = Progress::Stale;
                     entry.queue_if_due(*id, &mut self.queue);
                 }
-                (Progress::Running(Some(Touched::Pages(missed))), Touched::Pages(more))
-                    if missed.len() < MOST_MISSED =>
-                {
-                    missed.extend(more);
-                }
-                (Progress::Running(missed @ None), _) => *missed = Some(touched.clone()),
-                (Progress::Running(missed), _) => *missed = Some(Touched::All),
+                Progress::Running { missed, .. } => match (missed, touched) {
+                    (Some(Touched::Pages(missed)), Touched::Pages(more)) if missed.len() < MOST_MISSED => {
+                        missed.extend(more);
+                    }
+                    (missed @ None, _) => *missed = Some(touched.clone()),
+                    (missed, _) => *missed = Some(Touched::All),
+                },
                 _ => {}
             }
         }
@@ -222,7 +271,7 @@ impl Board {
     pub(super) fn note_outage(&mut self, due: Instant, error: Error, now: Instant) {
         self.outage = Some((self.outage.as_ref().map_or(due, |it| it.0), error));
         for entry in self.entries.values_mut() {
-            if entry.overdue(self.outage.as_ref(), now).is_some() {
+            if !entry.waiters.is_empty() && entry.report_if_overdue(self.outage.as_ref(), now) {
                 self.woken.extend(entry.wake());
             }
         }
@@ -250,7 +299,10 @@ impl Board {
             if let Some(entry) = self.entries.get_mut(&id)
                 && matches!(entry.progress, Progress::Queued)
             {
-                entry.progress = Progress::Running(None);
+                entry.progress = Progress::Running {
+                    last_ticket: self.last_id,
+                    missed: None,
+                };
                 let (query, schema) = (Arc::clone(&entry.query), self.schema.clone());
                 return Some(Job { id, query, schema });
             }
@@ -260,7 +312,11 @@ impl Board {
 
     pub(super) fn finish(&mut self, id: u64, result: Result<Reading>) {
         let Some(entry) = self.entries.get_mut(&id) else { return };
-        let Progress::Running(missed) = &entry.progress else {
+        let Progress::Running {
+            last_ticket,
+            ref missed,
+        } = entry.progress
+        else {
             return;
         };
         let has_missed = |pages: &Footprint| missed.as_ref().is_some_and(|missed| is_touched(pages, missed));
@@ -269,8 +325,9 @@ impl Board {
                 if self.schema.is_none() {
                     self.schema = reading.schema.filter(|it| !has_missed(&it.pages)).map(Arc::new);
                 }
-                if entry.hash.replace(reading.hash) != Some(reading.hash) {
-                    (entry.ready, self.idle_changes) = (Some(Ok(reading.parts)), 0);
+                entry.ready = (entry.given != Some(reading.hash)).then_some(Ok((reading.hash, reading.parts)));
+                if entry.ready.is_some() {
+                    self.idle_changes = 0;
                 }
                 match has_missed(&reading.pages) {
                     true => Progress::Stale,
@@ -281,10 +338,20 @@ impl Board {
                 entry.ready = Some(Err(unknown(&error)));
                 Progress::Stale
             }
+            Err(error) if error.sqlite_code() == INTERRUPT => {
+                entry.ready = Some(Err(error));
+                Progress::Stale
+            }
             Err(error) => Progress::Ended(error),
         };
-        if entry.ready.is_some() || matches!(entry.progress, Progress::Ended(_)) {
-            self.woken.extend(entry.wake());
+        let has_failed = matches!(entry.ready, Some(Err(_))) || matches!(entry.progress, Progress::Ended(_));
+        let is_current = matches!(entry.progress, Progress::Current(_));
+        for waiter in std::mem::take(&mut entry.waiters) {
+            let is_recent = is_current || waiter.ticket <= last_ticket;
+            match has_failed || (is_recent && entry.satisfies(waiter.until)) {
+                true => self.woken.push((waiter.notify, Ok(0))),
+                false => entry.waiters.push(waiter),
+            }
         }
         entry.queue_if_due(id, &mut self.queue);
     }

@@ -43,6 +43,8 @@ struct State {
     runners: usize,
     /// The runners that have no job.
     free: usize,
+    /// The ids of the running queries, and what interrupts them.
+    running: Vec<(u64, Arc<WakeSlot>)>,
 }
 
 impl Hub {
@@ -50,7 +52,7 @@ impl Hub {
     pub(super) fn join(query: &Arc<BoundStatement>) -> Result<(Arc<Self>, u64)> {
         let origin = query.session().origin()?;
         let mut hubs = HUBS.get().lock();
-        let hub = match hubs.iter().find(|it| it.origin == origin) {
+        let hub = match hubs.iter().find(|it| it.origin.serves(&origin)) {
             Some(hub) => Arc::clone(hub),
             None => Self::start(origin).inspect(|hub| hubs.push(Arc::clone(hub)))?,
         };
@@ -86,7 +88,13 @@ impl Hub {
     }
 
     pub(super) fn leave(self: &Arc<Self>, id: u64) {
-        self.update(|board| board.remove(id));
+        let mut state = self.state.lock();
+        state.board.remove(id);
+        // With the lock, so that the runner's next job cannot be hit.
+        if let Some((_, run)) = state.running.iter().find(|it| it.0 == id) {
+            run.interrupt();
+        }
+        self.release(state);
         let mut hubs = HUBS.get().lock();
         if self.state.lock().board.is_empty() {
             hubs.retain(|it| !Arc::ptr_eq(it, self));
@@ -166,7 +174,7 @@ impl Hub {
 
     fn run_queries(self: &Arc<Self>) {
         let Ok(wake) = self.wake.child() else { return };
-        let mut runner = Runner::new(self.origin.session(wake), self.hashes.clone());
+        let mut runner = Runner::new(self.origin.session(Arc::clone(&wake)), self.hashes.clone());
         let mut state = self.state.lock();
         while self.wake.check().is_ok() {
             let Some(job) = state.board.begin() else {
@@ -174,12 +182,19 @@ impl Hub {
                 continue;
             };
             state.free -= 1;
+            // Only a queue's threads have a cancellation that makes this fail.
+            let _ = wake.enter();
+            state.running.push((job.id, Arc::clone(&wake)));
             self.release(state);
             let result = self.persist(&mut runner, &job);
             state = self.state.lock();
             state.free += 1;
+            state.running.retain(|it| it.0 != job.id);
             state.board.finish(job.id, result);
             self.release(state);
+            if wake.leave() {
+                runner.disconnect("a watcher was closed during its query");
+            }
             drop(job);
             state = self.state.lock();
         }

@@ -6,8 +6,9 @@ use std::collections::VecDeque;
 use std::hash::{BuildHasher, DefaultHasher, Hash, Hasher, RandomState};
 use std::time::Instant;
 
-use super::board::{Footprint, Job, Reading, Schema};
+use super::board::{Footprint, Job, Reading, Schema, is_passing, too_slow};
 use super::vet::{self, Basis, Views};
+use crate::client::ChangeFeed;
 use crate::db::handles::bound_statement::{BoundStatement, as_values};
 use crate::db::session::call::Call;
 use crate::db::session::connection::rows::each_value;
@@ -22,6 +23,9 @@ use crate::wire::{Params, Request, Response, Rows, Value};
 
 /// The length makes SQLite read the texts of tables and indexes too, and so all pages of the schema.
 const VIEWS: &str = "SELECT name, sql FROM sqlite_master WHERE CASE type WHEN 'view' THEN 1 ELSE length(sql) < 0 END";
+
+/// SQLITE_CONSTRAINT_FUNCTION, with which FOOTPRINT says that a statement has read the clock.
+const HAS_READ_CLOCK: u64 = 1043;
 
 pub(super) struct Runner {
     session: Session,
@@ -41,11 +45,38 @@ impl Runner {
     }
 
     pub(super) fn run(&mut self, job: &Job, deadline: Instant) -> Result<Reading> {
+        let owner = job.query.session();
+        // The watcher's session may have been restricted since it has joined the hub.
+        let restriction = owner.restriction();
+        if std::mem::replace(&mut self.session.settings.restriction, restriction) != restriction {
+            self.disconnect("the next watcher has other rights");
+        }
+        self.start_recording(deadline)?;
+        let began = Instant::now();
+        let error = match self.in_transaction(deadline, |runner| runner.read(job, deadline)) {
+            Err(error) if is_passing(&error) => error,
+            result => return result,
+        };
+        // A silent node also uses up the time, but does not answer a new connection either.
+        let (now, timeout) = (Instant::now(), owner.timeout());
+        let has_used_time = now + ChangeFeed::PAUSE >= deadline && now - began >= timeout / 2;
+        match has_used_time && self.start_recording(now + ChangeFeed::QUESTION).is_ok() {
+            true => Err(too_slow(timeout)),
+            false => Err(error),
+        }
+    }
+
+    pub(super) fn disconnect(&mut self, reason: &str) {
+        self.session.drop_connection(reason);
+        self.is_recorded = false;
+    }
+
+    fn start_recording(&mut self, deadline: Instant) -> Result<()> {
         if !self.is_recorded {
             self.in_transaction(deadline, |runner| runner.footprint(deadline))?;
             self.is_recorded = true;
         }
-        self.in_transaction(deadline, |runner| runner.read(job, deadline))
+        Ok(())
     }
 
     fn in_transaction<T>(&mut self, deadline: Instant, body: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
@@ -53,8 +84,7 @@ impl Runner {
         let done = begun.and_then(|_| body(self));
         if done.is_err() {
             // Rows may still be on their way.
-            self.session.drop_connection("a watched query has failed");
-            self.is_recorded = false;
+            self.disconnect("a watched query has failed");
         }
         self.session.roll_back(deadline);
         done
@@ -70,10 +100,7 @@ impl Runner {
             .map_or(&no_views, |it| &it.views);
         let basis = vet::check(job.query.sql.text(), job.query.first(), views)?;
         let parts = self.rows(&job.query, deadline)?;
-        let pages = match basis {
-            Basis::Pages => self.footprint(deadline)?,
-            Basis::Database => None,
-        };
+        let pages = self.footprint(deadline)?.filter(|_| basis == Basis::Pages);
         Ok(Reading {
             hash: hash(&parts, self.hashes.build_hasher())?,
             parts,
@@ -124,9 +151,9 @@ impl Runner {
         }
     }
 
-    /// Returns the pages that the open transaction has read so far.
+    /// Returns the pages that the open transaction has read so far. Fails if it has read the clock.
     fn footprint(&mut self, deadline: Instant) -> Result<Footprint> {
-        let mut pages: Footprint = None;
+        let (mut pages, mut has_read_clock): (Footprint, _) = (None, false);
         let mut ask = |session: &mut Session| {
             let (conn, request) = (session.connection().conn()?, Request::Footprint { unused: 0 });
             if !conn.reports_changes(deadline).map_err(|broken| not_run(&broken))? {
@@ -137,6 +164,12 @@ impl Runner {
                     pages = words.map(|all| all.iter().map(|it| u64::from_le_bytes(*it) as u32).collect());
                     Ok(())
                 }
+                Ok(Response::Failure {
+                    code: HAS_READ_CLOCK, ..
+                }) => {
+                    has_read_clock = true;
+                    Ok(())
+                }
                 Ok(Response::Failure { code, message }) => Err(refused(&Statement::READ, code, message)),
                 Ok(other) => Err(unexpected(&Statement::READ, request.name(), &other)),
                 Err(broken) => Err(ended(&Statement::READ, broken)),
@@ -144,6 +177,9 @@ impl Runner {
         };
         self.session
             .execute(&Statement::READ, &mut Call::Requests(&mut ask), deadline)?;
+        if has_read_clock {
+            return Err(vet::refusal("the clock, as a date function does for the text 'now'"));
+        }
         // Each transaction that reads at all reads page 1. Without it, the recording has begun only now.
         Ok(pages.filter(|pages| pages.first() == Some(&1)))
     }

@@ -1,4 +1,6 @@
 //! Refuses the queries whose rows can change without a commit, by their text and that of the views which they name.
+//!
+//! The node also reports a run that has read the clock. That alone would pass `due < unixepoch()` as long as the table is empty.
 
 use std::collections::{HashMap, HashSet};
 
@@ -45,10 +47,7 @@ pub(super) fn check(sql: &str, values: &[Owned], views: &Views) -> Result<Basis>
             let name = name_of(&tokens[at]);
             if let Some(what) = unsteady(&name, &tokens, at, values) {
                 let through = view.map(|it| format!(" through the view {it:?}")).unwrap_or_default();
-                return Err(Error::invalid(format!(
-                    "the query cannot be watched: it uses {what}{through}, so its rows would change without a commit. Pass \
-                     the value as a parameter, or apply that condition to the rows in your program"
-                )));
+                return Err(refusal(&format!("{what}{through}")));
             }
             if !may_name_table(&tokens[..at]) {
                 continue;
@@ -62,6 +61,13 @@ pub(super) fn check(sql: &str, values: &[Owned], views: &Views) -> Result<Basis>
         }
     }
     Ok(basis)
+}
+
+pub(super) fn refusal(what: &str) -> Error {
+    Error::invalid(format!(
+        "the query cannot be watched: it uses {what}, so its rows would change without a commit. Pass the value as a parameter, \
+         or apply that condition to the rows in your program"
+    ))
 }
 
 fn name_of(token: &Token<&str>) -> String {
@@ -81,7 +87,7 @@ fn may_name_table(before: &[Token<&str>]) -> bool {
         [.., schema, dot] if dot.class == Class::Dot => name_of(schema) == "main",
         [.., last] if matches!(last.text, "," | "(") => {
             let mut depth = 0_usize;
-            let mut outer = before.iter().rev().filter(|token| {
+            let mut outer = before.iter().enumerate().rev().filter(|(_, token)| {
                 match token.class {
                     Class::Close => depth += 1,
                     Class::Open => depth = depth.saturating_sub(1),
@@ -89,14 +95,22 @@ fn may_name_table(before: &[Token<&str>]) -> bool {
                 }
                 depth == 0
             });
-            let is_clause = |token: &&Token<&str>| {
+            // Only reserved words prove a clause. BY also follows INDEXED, and may be a name, like WITH.
+            let is_clause = |&(at, token): &(usize, &Token<&str>)| {
+                let defines_table =
+                    || matches!(&before[at..], [_, _, word, open, ..] if word.is("AS") && open.class == Class::Open);
                 opens_list(token)
-                    || ["SELECT", "WHERE", "BY", "VALUES", "WITH"]
+                    || ["SELECT", "WHERE", "GROUP", "ORDER", "VALUES"]
                         .iter()
                         .any(|it| token.is(it))
+                    || (token.is("WITH") && (at == 0 || defines_table()))
             };
             // The search has a bound, so that long lists take linear time. Without its result the name counts.
-            outer.by_ref().take(1000).find(is_clause).is_none_or(opens_list)
+            outer
+                .by_ref()
+                .take(1000)
+                .find(is_clause)
+                .is_none_or(|it| opens_list(it.1))
         }
         _ => false,
     }

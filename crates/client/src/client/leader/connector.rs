@@ -225,6 +225,29 @@ impl Connector {
         self.dialer.tls()
     }
 
+    /// Returns true if both connectors are clients that reach the same cluster with the same certificate.
+    pub fn can_replace(&self, other: &Self) -> bool {
+        let is_client = |it: &Self| it.dialer.local.is_none() && it.dialer.shared.is_none() && !it.is_for_restore;
+        let has_same_tls = match (self.tls(), other.tls()) {
+            (Some(ours), Some(theirs)) => ours.acts_like(theirs),
+            (ours, theirs) => ours.is_none() && theirs.is_none(),
+        };
+        let (contacts, others) = (&self.dialer.contacts, &other.dialer.contacts);
+        // One that has not connected yet would take the cluster that has the listed addresses now.
+        let has_listed_leader = || self.remembered.lock().as_ref().is_some_and(|it| contacts.lists(it));
+        is_client(self)
+            && is_client(other)
+            && has_same_tls
+            && contacts.listed == others.listed
+            && self.choice.pinned == other.choice.pinned
+            && self.choice.expected.equals(&other.choice.expected)
+            && self.own_node() == other.own_node()
+            && match (self.used_cluster(), other.used_cluster()) {
+                (Some(_), None) => has_listed_leader(),
+                (ours, theirs) => ours == theirs,
+            }
+    }
+
     /// Returns true if the host's node is the last known leader.
     pub fn host_node_leads(&self) -> bool {
         self.host_node()

@@ -91,6 +91,20 @@ impl Expected {
         }
     }
 
+    /// Returns true if both accept the same nodes at present. A directory without ids may still get any.
+    pub(super) fn equals(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Fixed(ours), Self::Fixed(theirs)) => ours == theirs,
+            (Self::Lone(ours, our_lock), Self::Lone(theirs, their_lock)) => {
+                ours == theirs && our_lock.0 == their_lock.0
+            }
+            (Self::Current(_), Self::Current(_)) | (Self::OrFirst { .. }, Self::OrFirst { .. }) => {
+                self.get().is_some_and(|ours| other.get() == Some(ours))
+            }
+            _ => false,
+        }
+    }
+
     /// Records a leader that has passed all checks.
     pub(super) fn note_leader(&self, leader: Membership) {
         if let Self::OrFirst { key, .. } = self {
