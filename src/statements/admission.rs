@@ -31,7 +31,7 @@ const SEARCH_BUDGET: u32 = 800;
 pub(crate) const MANY_PAGES: u32 = 256;
 
 /// PRAGMAs that do their work while they are compiled, or read only the first page.
-const SHORT_PRAGMAS: [&str; 26] = [
+const SHORT_PRAGMAS: [&str; 27] = [
     "application_id",
     "cache_size",
     "collation_list",
@@ -41,6 +41,7 @@ const SHORT_PRAGMAS: [&str; 26] = [
     "defer_foreign_keys",
     "dqlitepy_busy_timeout",
     "dqlitepy_column_info",
+    "dqlitepy_counters",
     "dqlitepy_foreign_keys",
     "dqlitepy_spare",
     "encoding",

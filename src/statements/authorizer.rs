@@ -57,6 +57,10 @@ pub(crate) enum Verdict {
     SetsForeignKeys,
     /// A PRAGMA whose setting a session cannot restore on another leader.
     SetsUnrepeatable,
+    /// `PRAGMA dqlitepy_counters = 'CHANGES TOTAL'`, with which a session continues its counters on a new connection.
+    SetsCounters,
+    /// `PRAGMA data_version`. The connection's reports include that value from then on.
+    ReadsVersion,
 }
 
 pub(crate) fn judge(action: Action<'_>) -> Verdict {
@@ -70,6 +74,8 @@ pub(crate) fn judge(action: Action<'_>) -> Verdict {
             _ if has_argument && is_in(name, &["dqlitepy_busy_timeout"]) => Verdict::SetsBusyLimit,
             _ if has_argument && is_in(name, &["dqlitepy_column_info"]) => Verdict::SetsColumnInfo,
             _ if has_argument && is_in(name, &["dqlitepy_foreign_keys"]) => Verdict::SetsForeignKeys,
+            _ if has_argument && is_in(name, &["dqlitepy_counters"]) => Verdict::SetsCounters,
+            _ if !has_argument && is_in(name, &["data_version"]) => Verdict::ReadsVersion,
             _ if has_argument && is_unrepeatable(name) => Verdict::SetsUnrepeatable,
             _ => Verdict::Allowed,
         },
@@ -86,7 +92,7 @@ pub(crate) fn judge(action: Action<'_>) -> Verdict {
     }
 }
 
-/// `defer_foreign_keys` ends with its transaction.
+/// `defer_foreign_keys` counts only while it is on, which vendor/glue/gateway/session_state.c asks SQLite.
 fn is_unrepeatable(pragma: &[u8]) -> bool {
     let mut harmless = (REPEATABLE_PRAGMAS.split(' ').chain(STATELESS_PRAGMAS)).chain(["defer_foreign_keys"]);
     !harmless.any(|known| pragma.eq_ignore_ascii_case(known.as_bytes()))

@@ -8,7 +8,7 @@ use dqlitepy_common::sql::STATELESS_PRAGMAS;
 use super::authorizer::is_in;
 
 /// vendor/glue/gateway/resets.c restores these settings.
-const RESTORED: [&str; 2] = ["dqlitepy_busy_timeout", "dqlitepy_column_info"];
+const RESTORED: [&str; 3] = ["dqlitepy_busy_timeout", "dqlitepy_column_info", "dqlitepy_counters"];
 const SET_WITHOUT_ARGUMENT: [&str; 3] = ["delete_database", "dqlitepy_no_counters", "dqlitepy_spare"];
 
 pub(crate) fn pragma_outlasts_reset(name: &[u8], argument: Option<&[u8]>) -> bool {

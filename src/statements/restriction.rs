@@ -25,6 +25,7 @@ const WITH_ARGUMENT: &[&str] = &[
     "defer_foreign_keys",
     "dqlitepy_busy_timeout",
     "dqlitepy_column_info",
+    "dqlitepy_counters",
     "dqlitepy_foreign_keys",
     "dqlitepy_no_counters",
     "dqlitepy_nothing",

@@ -37,7 +37,7 @@ class Relay(Forwarder):
                     self.delays_grant = False
                     self.has_grant.set()
                     self.may_deliver.wait(60)
-                client.sendall(wire.message(answer, body, schema))
+                client.sendall(wire.message(answer, body, schema, flags=server.flags))
 
     def take_lock_away(self):
         self.holder.close()

@@ -354,7 +354,10 @@ def test_a_session_keeps_its_state_or_says_so(db, proxy):
     assert value(db, "SELECT last_insert_rowid()") == 1
     db.execute("INSERT INTO t VALUES (2) RETURNING a").fetchall()
     reconnect()
-    for function in ("last_insert_rowid", "changes", "total_changes"):
+    assert db.execute("SELECT last_insert_rowid(), changes(), total_changes()").fetchall() == [(2, 1, 3)]
+    proxy.lose("answer", "INSERT INTO t VALUES (3)")
+    db.execute("INSERT INTO t VALUES (3)")
+    for function in ("changes", "total_changes"):
         with pytest.raises(libdqlitepy.OperationalError, match=f"the value of {function}"):
             db.execute(f"SELECT {function}()")
     db.execute("CREATE TEMP TABLE mine(a)")

@@ -50,7 +50,7 @@ class Disguise(Forwarder):
                     at = body.index(b"\0", 8) // 8 * 8 + 8
                     (flags,) = struct.unpack_from("<Q", body, at)
                     body = body[:at] + wire.word(flags & ~(7 << 37) | 1 << 36) + body[at + 8 :]
-                client.sendall(wire.message(kind, body, schema))
+                client.sendall(wire.message(kind, body, schema, flags=server.flags))
         with suppress(OSError):
             client.shutdown(socket.SHUT_RDWR)
 

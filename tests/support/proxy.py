@@ -7,6 +7,7 @@ from support import wire
 from support.forwarder import Forwarder, copy_both_ways, requests
 
 PULSE, OUTCOME = 203, 209
+HAS_REPORT = 2
 
 
 class Proxy(Forwarder):
@@ -63,7 +64,7 @@ class Proxy(Forwarder):
                     if kind == wire.PREPARE and answer_kind != wire.FAILURE:
                         prepared[answer[4:8]] = body
                     if not marked:
-                        client.sendall(wire.message(answer_kind, answer, schema))
+                        client.sendall(wire.message(answer_kind, answer, schema, flags=server.flags & HAS_REPORT))
                 if marked:
                     return meanwhile()
         finally:

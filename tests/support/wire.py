@@ -24,9 +24,9 @@ def text(s):
     return raw + b"\0" * (-len(raw) % 8)
 
 
-def message(kind, body, schema=0, words=None):
+def message(kind, body, schema=0, words=None, flags=0):
     """words: what the header says, if that is not the truth."""
-    return struct.pack("<IBBH", len(body) // 8 if words is None else words, kind, schema, 0) + body
+    return struct.pack("<IBBH", len(body) // 8 if words is None else words, kind, schema, flags) + body
 
 
 class Closed(Exception):
@@ -79,8 +79,8 @@ class Wire:
         return bytes(data)
 
     def response(self):
-        """The next message: (type, schema, body)."""
-        words, kind, schema, _ = struct.unpack("<IBBH", self.receive(8))
+        """The next message: (type, schema, body). `flags` gets the rest of its header."""
+        words, kind, schema, self.flags = struct.unpack("<IBBH", self.receive(8))
         return kind, schema, self.receive(words * 8)
 
     def request(self, kind, body, schema=0):

@@ -198,6 +198,7 @@ impl Session {
         // The statement's own error, if `outcome` is that of the question which has followed it.
         let mut refusal = None;
         loop {
+            self.note_report();
             let failed = match outcome {
                 Ok(changes) => {
                     self.note_success(&statement, call, changes, deadline);
@@ -339,13 +340,21 @@ impl Session {
             self.leader.close();
         }
         if !self.leader.is_open() && !self.is_inside() {
+            self.note_report();
             self.state.report_lost_objects()?;
             let waited = call_began.map(|began| began.elapsed()).unwrap_or_default();
             self.leader
                 .open(&self.target, self.settings.restriction, waited, deadline)?;
-            self.state.move_on();
+            self.state.move_on(self.leader.restores_counters());
         }
         Ok(())
+    }
+
+    #[inline]
+    pub(super) fn note_report(&mut self) {
+        if let Some(report) = self.leader.take_report() {
+            self.state.note_report(report, self.leader.number);
+        }
     }
 
     #[inline(always)]
@@ -557,6 +566,7 @@ impl Session {
         if commits && error.kind() == Kind::Unknown {
             self.note_undecided(self.leader.writer().filter(|_| can_be_decided));
             self.metrics().add(Count::UnknownWrites, 1);
+            self.state.note_unanswered(statement);
             self.leader.abandon(error.message(), Cause::UnknownCommit);
             return with_timeout_advice(error);
         }

@@ -68,6 +68,7 @@ pub(super) fn resolve(
         Ok(Answer::Applied(applied)) => {
             session.metrics().add(Count::ResolvedWrites, 1);
             session.leader.reported_rowid = Some(applied.last_rowid);
+            session.state.note_unanswered(statement);
             return deliver(applied, statement, call);
         }
         Ok(Answer::NotApplied) => return Err(not_applied(&error, session.is_inside())),

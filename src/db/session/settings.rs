@@ -108,7 +108,7 @@ impl Settings {
     pub(super) fn replacement(
         &self,
         statement: &Statement<'_>,
-        data_version_offset: impl FnOnce() -> u64,
+        data_version_offset: impl FnOnce() -> i64,
     ) -> Option<Cow<'static, str>> {
         if statement.variant == Variant::AnnouncedWrite {
             return Some([ANNOUNCED_WRITE, statement.text].concat().into());

@@ -63,6 +63,7 @@ impl Session {
     pub(in crate::db) fn lend(&mut self, spare: &mut Self) -> bool {
         let lends = self.is_connected() && !self.in_transaction() && !spare.is_connected() && spare.is_untouched();
         if lends {
+            self.note_report();
             self.exchange(spare);
             // If the spare never returns the connections, this session's next connections continue the numbering.
             (self.leader.number, self.leader.opened_as) = (spare.leader.number, spare.leader.opened_as);
@@ -77,7 +78,7 @@ impl Session {
             let has_reconnected = spare.leader.number != self.leader.number;
             self.exchange(spare);
             if has_reconnected {
-                self.state.move_on();
+                self.state.move_on(self.leader.restores_counters());
             }
             if has_reconnected || !self.leader.has_rowid(self.state.known_rowid()) {
                 self.leader.forget_pragmas();

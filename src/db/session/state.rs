@@ -1,10 +1,14 @@
 //! Tracks what a session's SQL has left on its connection, so that a new connection gets it too or its loss is reported.
+//!
+//! The leader decides what is carried over and what keeps it in place (vendor/glue/gateway/session_state.c), and reports that. The
+//! session's own reading of the SQL counts where a report is missing: with earlier releases, and after a write without an answer.
 
 use std::time::UNIX_EPOCH;
 
 use super::saved::{Flag, Saved};
 use crate::db::sql::{Kind as Sql, Lifetime, Statement};
 use crate::error::{Error, Kind, Result};
+use crate::wire::ConnectionReport;
 
 /// SQLite's primary code for a violated constraint.
 const CONSTRAINT: i32 = 19;
@@ -14,10 +18,18 @@ pub(in crate::db) struct ConnectionState {
     /// The PRAGMAs to replay after a reconnect, in order. Each entry is a name and the latest SQL that set it.
     pub(super) pragmas: Vec<(String, String)>,
     temporary: Temporary,
-    /// Whether the connection has other state that cannot be restored: attached databases, or PRAGMAs that are not safe to repeat.
+    /// Whether the connection has other state that cannot be restored, such as attached databases.
     pub(super) has_other_objects: bool,
+    /// Whether a PRAGMA has run that is not safe to repeat. `report` says whether it is still in effect.
+    has_set_other_pragma: bool,
+    /// The leader's last report, with the data version as the caller sees it. None if it may be outdated.
+    report: Option<ConnectionReport>,
+    /// Whether the present connection has yet to get the values of `report`.
+    is_carrying: bool,
+    /// The number of a connection that continues its predecessor's data version, and the offset for that.
+    continued_version: Option<(u64, i64)>,
     rowid: Rowid,
-    /// Whether a statement has changed rows since the last reconnect.
+    /// Whether a statement has changed rows since the counters were last lost.
     has_changed: bool,
     /// Whether a write was attempted. Failed writes and some DDL change the counters too.
     has_tried_write: bool,
@@ -58,7 +70,11 @@ impl ConnectionState {
 
     /// Returns true if the connection has state that a new one cannot get.
     pub(super) fn has_objects(&self) -> bool {
-        self.has_other_objects || self.temporary != Temporary::None
+        self.has_other_state() || self.temporary != Temporary::None
+    }
+
+    fn has_other_state(&self) -> bool {
+        self.has_other_objects || (self.has_set_other_pragma && self.report.is_none_or(|it| it.has_settings))
     }
 
     /// Returns the deferred form of a BEGIN that takes the write lock, if `PRAGMA query_only` is on. SQLite would refuse the lock,
@@ -73,7 +89,7 @@ impl ConnectionState {
     }
 
     pub(super) fn may_have_dropped_all(&self) -> bool {
-        self.temporary == Temporary::Uncertain && !self.has_other_objects
+        self.temporary == Temporary::Uncertain && !self.has_other_state()
     }
 
     pub(super) fn note_temporary(&mut self, has_any: bool) {
@@ -82,7 +98,9 @@ impl ConnectionState {
 
     /// Fails once if the lost connection had such state.
     pub(super) fn report_lost_objects(&mut self) -> Result<()> {
-        if !self.has_objects() {
+        let has_objects = self.has_objects();
+        self.has_set_other_pragma = false;
+        if !has_objects {
             return Ok(());
         }
         (self.temporary, self.has_other_objects) = (Temporary::None, false);
@@ -94,10 +112,53 @@ impl ConnectionState {
     }
 
     /// Each connection counts `PRAGMA data_version` from the same value, which would hide the commits between two connections.
-    pub(super) fn data_version_offset(&self, connections: u64) -> u64 {
+    pub(super) fn data_version_offset(&self, connections: u64) -> i64 {
         const VERSIONS_PER_CONNECTION: u64 = 1_000_000_000;
         let skipped = connections.saturating_sub(1).saturating_mul(VERSIONS_PER_CONNECTION);
-        skipped.saturating_add(self.first_data_version)
+        match self.continued_version {
+            Some((number, offset)) if number == connections => offset,
+            _ => skipped.saturating_add(self.first_data_version).cast_signed(),
+        }
+    }
+
+    /// Records a report of the connection with this `number`.
+    #[inline]
+    pub(super) fn note_report(&mut self, mut report: ConnectionReport, number: u64) {
+        if let Some((version, _)) = &mut report.version {
+            *version = version.wrapping_add(self.data_version_offset(number));
+        }
+        if !self.is_carrying {
+            self.report = Some(report);
+        }
+    }
+
+    /// Call it if a statement may have run, but its answer and the report in it are lost. COMMIT changes no counter.
+    pub(super) fn note_unanswered(&mut self, statement: &Statement<'_>) {
+        if statement.kind != Sql::Commit {
+            (self.report, self.is_carrying) = (None, false);
+        }
+    }
+
+    pub(super) fn report_to_restore(&self) -> Option<ConnectionReport> {
+        self.report.filter(|_| self.is_carrying)
+    }
+
+    /// `first` is the report of the new connection. Its data version continues the former one if nobody has committed between them.
+    pub(super) fn note_restored(&mut self, first: Option<ConnectionReport>, number: u64) {
+        let versions = self
+            .report
+            .and_then(|it| it.version)
+            .zip(first.and_then(|it| it.version));
+        if let Some(((shown, before), (version, now))) = versions
+            && before.checksum == now.checksum
+            && now.changed <= before.index
+        {
+            self.continued_version = Some((number, shown.wrapping_sub(version)));
+        }
+        self.is_carrying = false;
+        if let Some(first) = first {
+            self.note_report(first, number);
+        }
     }
 
     pub(super) fn known_rowid(&self) -> Option<i64> {
@@ -110,7 +171,8 @@ impl ConnectionState {
 
     pub(super) fn forget_reported_rowid(&mut self) {
         if !self.has_tried_write {
-            self.rowid = Rowid::Zero;
+            (self.rowid, self.report) = (Rowid::Zero, None);
+            self.is_carrying = false;
         }
     }
 
@@ -122,7 +184,7 @@ impl ConnectionState {
         self.has_tried_write || matches!(self.rowid, Rowid::Known(_))
     }
 
-    /// Saves the state as `move_on` would leave it.
+    /// Saves the state as `move_on` would leave it without a report.
     pub(super) fn save(&self, saved: &mut Saved) {
         saved.set_pragmas(&self.pragmas);
         saved.add_if(Flag::LostObjects, self.has_objects());
@@ -173,14 +235,20 @@ impl ConnectionState {
     pub(super) fn note_counters(&mut self, statement: &Statement<'_>, rowid: Option<i64>) {
         let changes_rows = matches!(statement.kind, Sql::Insert | Sql::Change);
         match rowid {
-            Some(0) if self.rowid == Rowid::Lost => {}
-            Some(0) => self.rowid = Rowid::Zero,
-            Some(rowid) => self.rowid = Rowid::Known(rowid),
+            Some(rowid) => self.note_rowid(rowid),
             None if statement.kind == Sql::Insert => self.rowid = Rowid::Unreported,
             None => {}
         }
         self.has_changed |= changes_rows;
         self.lost_changes &= !changes_rows;
+    }
+
+    fn note_rowid(&mut self, rowid: i64) {
+        self.rowid = match rowid {
+            0 if self.rowid == Rowid::Lost => Rowid::Lost,
+            0 => Rowid::Zero,
+            rowid => Rowid::Known(rowid),
+        };
     }
 
     /// Updates the objects and PRAGMAs after a successful statement. Returns true if it has set a lasting PRAGMA.
@@ -195,6 +263,7 @@ impl ConnectionState {
         match statement.lifetime(in_transaction) {
             Lifetime::Transaction => {}
             Lifetime::Connection if statement.begins_with("CREATE") => self.temporary = Temporary::Some,
+            Lifetime::Connection if statement.kind == Sql::Pragma => self.has_set_other_pragma = true,
             Lifetime::Connection => self.has_other_objects = true,
             Lifetime::Session(name) => {
                 self.pragmas.retain(|(known, _)| *known != name);
@@ -205,9 +274,18 @@ impl ConnectionState {
         false
     }
 
-    /// Records a reconnect. A reconnect may reset the values of SQLite functions such as changes(). Any such value is marked as
-    /// lost.
-    pub(super) fn move_on(&mut self) {
+    /// Records a reconnect. Values such as changes() are carried over if they were reported and the new leader `restores` them.
+    /// Otherwise they are marked as lost.
+    pub(super) fn move_on(&mut self, restores: bool) {
+        // Until the session writes, its connection may lack the rowid or have that of a spare.
+        if let Some(report) = self.report.filter(|_| self.has_tried_write || self.has_changed) {
+            self.note_rowid(report.rowid);
+        }
+        self.report = self.report.filter(|_| restores);
+        self.is_carrying = self.report.is_some();
+        if self.is_carrying {
+            return;
+        }
         if self.rowid == Rowid::Unreported {
             self.rowid = Rowid::Lost;
         }

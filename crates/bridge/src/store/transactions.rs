@@ -266,6 +266,12 @@ unsafe extern "C" fn glue_file_fingerprint(file: &mut File, applied: u64, last: 
     unsafe { words.cast::<[u64; 4]>().write_unaligned(found) }
 }
 
+/// The connection has last read or committed the database's applied version.
+#[unsafe(no_mangle)]
+extern "C" fn glue_file_is_current(file: &File) -> bool {
+    or_fail_node(|| file.connection.is_current())
+}
+
 /// The connection has committed changes that were not polled.
 #[unsafe(no_mangle)]
 extern "C" fn glue_file_has_committed(file: &File) -> bool {

@@ -162,6 +162,11 @@ impl Connection {
         Ok(!self.lease.is_empty() && keeps("session_fence") && self.lease.violated(&self.store)?.is_some())
     }
 
+    /// Returns true if the connection has last read or committed the database's applied version.
+    pub fn is_current(&self) -> bool {
+        self.database.inner.lock().view(false).id_and_size() == self.cached
+    }
+
     pub fn has_write_lock(&self) -> bool {
         self.has_write_lock
     }

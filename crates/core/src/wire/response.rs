@@ -41,6 +41,8 @@ mod kind {
 
 pub(super) const EMPTY: u8 = kind::EMPTY;
 pub(super) const FAILURE: u8 = kind::FAILURE;
+/// The kinds that may end with a `ConnectionReport`.
+pub(super) const WITH_REPORT: [u8; 4] = [kind::FAILURE, kind::DB, kind::RESULT, kind::ROWS];
 pub(super) const FILES: u8 = kind::FILES;
 pub(super) const METRICS: u8 = kind::METRICS;
 

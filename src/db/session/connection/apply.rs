@@ -87,6 +87,18 @@ impl Connection {
                     false => self.send_writer(rowid, deadline)?,
                 }
             }
+            if is_leader && let Some(carried) = state.report_to_restore() {
+                // That of OPEN has the values of a new connection.
+                self.take_report();
+                if (carried.changes, carried.total_changes) != (0, 0) {
+                    let counts = format!("{} {}", carried.changes, carried.total_changes);
+                    set(self, &format!("PRAGMA dqlitepy_counters = '{counts}'"))?;
+                }
+                if carried.version.is_some() {
+                    self.integers::<1>("PRAGMA data_version", deadline)?;
+                }
+                state.note_restored(self.take_report(), self.number);
+            }
             self.live.applied.has_state = true;
         }
         if is_leader && self.live.applied.busy_limit != limit {
@@ -179,6 +191,7 @@ impl Connection {
 
     /// Lets the next request ask the node for a reset, or closes the connection if the node would refuse that.
     pub(in crate::db::session) fn reset(&mut self, has_settings: bool) {
+        self.take_report();
         let (applied, conn) = (&mut self.live.applied, self.live.conn.as_mut());
         (applied.busy_limit, applied.has_state, applied.rowid) = (None, false, 0);
         if has_settings

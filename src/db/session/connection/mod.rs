@@ -28,7 +28,7 @@ use crate::error::{Error, Kind, Result};
 use crate::limits;
 use crate::monitoring;
 use crate::statements::restriction::Restriction;
-use crate::wire::{Fingerprint, Request, Response, WorkerTerms, Writer, host_mark};
+use crate::wire::{ConnectionReport, Fingerprint, Request, Response, WorkerTerms, Writer, host_mark};
 
 /// The OPEN flag for a connection that reads the node's local replica, even on a follower. [protocol 5]
 const OPEN_LOCAL: u64 = 1;
@@ -38,7 +38,8 @@ const OPEN_WRITER: u64 = 2;
 const OPEN_FOR_DETOURS: u64 = 16;
 /// The OPEN flag that lets BEGIN IMMEDIATE get the write lock before earlier commits are durable. [protocol 5.4]
 const OPEN_EARLY_LOCKS: u64 = 64;
-/// The OPEN flag that asks the leader to mark the results whose rowid is an earlier statement's. [protocol 5.6]
+/// The OPEN flag that asks the leader to mark the results whose rowid is an earlier statement's, and to report the connection's
+/// state. [protocol 5.6, 5.19]
 const OPEN_MARKS_ROWIDS: u64 = 128;
 /// The maximum pause between OPEN requests while the node answers them with `NOT_LEADER`.
 const LONGEST_PAUSE: Duration = Duration::from_millis(100);
@@ -75,6 +76,8 @@ pub(in crate::db) struct Connection {
     pub(super) was_abandoned: bool,
     /// The value of last_insert_rowid() that came with the present statement's result.
     pub(super) reported_rowid: Option<i64>,
+    /// The report that nobody had taken when it was closed.
+    last_report: Option<ConnectionReport>,
     /// The result of `Connector::begin_read`, until the statement or transaction has ended.
     pub(super) open_read: Option<Box<dyn Send + Sync>>,
 }
@@ -148,6 +151,7 @@ impl Connection {
             opened_as: None,
             was_abandoned: false,
             reported_rowid: None,
+            last_report: None,
             open_read: None,
         }
     }
@@ -288,7 +292,20 @@ impl Connection {
     pub(in crate::db) fn close(&mut self) -> Option<Conn> {
         let conn = std::mem::take(&mut self.live).conn?;
         self.was_abandoned = conn.is_abandoned;
+        self.last_report = conn.report.or(self.last_report);
         Some(conn)
+    }
+
+    /// Returns the leader's newest report, if one has come since the last call.
+    #[inline]
+    pub(super) fn take_report(&mut self) -> Option<ConnectionReport> {
+        let earlier = self.last_report.take();
+        self.live.conn.as_mut().and_then(|conn| conn.report.take()).or(earlier)
+    }
+
+    /// Returns true if the leader can continue the counters that another one has reported.
+    pub(super) fn restores_counters(&self) -> bool {
+        self.live.conn.as_ref().is_some_and(|conn| conn.has_reported)
     }
 
     /// Closes the connection, and marks an open transaction as lost.

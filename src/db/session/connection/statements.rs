@@ -21,8 +21,6 @@ const INSIDE: &str = "cannot start a transaction within a transaction";
 const TAKE_SNAPSHOT: &str = "SELECT 1 FROM sqlite_schema LIMIT 1";
 /// Asks for the counters after a write whose rows had none.
 const NUMBERS: &str = "SELECT last_insert_rowid(), changes()";
-/// The same where the RESULT has them. A call of changes() would keep the leadership from following the writing host.
-const ANY_RESULT: &str = "SELECT last_insert_rowid()";
 /// Set in a number of changed rows if the last rowid is an earlier statement's. [protocol 5.6]
 const LACKS_ROWID: u64 = 1 << 63;
 /// The most FINALIZE requests in one round trip.
@@ -242,7 +240,7 @@ impl Connection {
             let [rowid, count] = self.integers(NUMBERS, deadline)?;
             return Ok((rowid, count.unsigned_abs()));
         }
-        match self.ask(&exec_sql(ANY_RESULT), deadline)? {
+        match self.ask(&exec_sql(NUMBERS), deadline)? {
             Response::Result {
                 last_insert_id,
                 rows_affected,

@@ -49,7 +49,9 @@ impl Conn {
             let is_final =
                 matches!(answer, Ok(Response::Failure { code: NOT_LEADER, message }) if message != b"not leader");
             if is_first || is_final || !header.is_failure() {
-                let (kind, message) = (request.kind(), self.buffer[body.start - HEADER_LEN..body.end].to_vec());
+                // With its report, which the header announces.
+                let whole = body.start - HEADER_LEN..self.filled.start;
+                let (kind, message) = (request.kind(), self.buffer[whole].to_vec());
                 self.early.push(EarlyAnswer { kind, message });
             }
             // A node that turns the connection away answers once.

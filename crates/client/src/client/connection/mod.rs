@@ -27,7 +27,7 @@ use crate::limits;
 use crate::memory;
 use crate::metrics::{Count, Metrics};
 use crate::net::{Cause, Stream, Waker, was_refused};
-use crate::wire::{HEADER_LEN, Header, Malformed, Request, Response, VERSION, When, WorkerTerms};
+use crate::wire::{ConnectionReport, HEADER_LEN, Header, Malformed, Request, Response, VERSION, When, WorkerTerms};
 use successor::{FindSuccessor, Leader, Probe};
 
 /// The initial size of a connection's receive buffer, in bytes. A buffer that has grown beyond `KEPT` shrinks back to this size.
@@ -71,6 +71,12 @@ pub struct Conn {
     awaits_empty: bool,
     /// Whether the last message was an error which says that the transaction is still open. [protocol 2]
     pub has_kept_transaction: bool,
+    /// The size of the report at the end of the last message, or 0.
+    report_len: usize,
+    /// The newest report of the connection's state, until the session takes it. [protocol 5.19]
+    pub report: Option<ConnectionReport>,
+    /// Whether the node has sent any report. Such a node can also restore the reported values.
+    pub has_reported: bool,
     next_flags: u8,
     /// Whether the leader can answer instead. A call then gives up early enough to ask it.
     pub(crate) has_fallback: bool,
@@ -154,6 +160,9 @@ impl Conn {
             reports_changes: false,
             awaits_empty: false,
             has_kept_transaction: false,
+            report_len: 0,
+            report: None,
+            has_reported: false,
             next_flags: 0,
             has_fallback: false,
             runs_statement: false,
@@ -493,11 +502,11 @@ impl Conn {
         })
     }
 
-    /// Receives the next message. Returns its header and the position of its body in the buffer.
+    /// Receives the next message. Returns its header and the position of its body in the buffer, both without a report.
     fn receive(&mut self, deadline: Instant) -> Result<(Header, Range<usize>), Broken> {
-        let header = self.header(deadline)?;
+        let mut header = self.header(deadline)?;
         let length = usize::try_from(header.body_len()).unwrap_or(usize::MAX);
-        if header.body_len() > self.most {
+        if header.body_len().saturating_sub(self.report_len as u64) > self.most {
             let reason = match (&header.words.to_le_bytes(), header.kind) {
                 (b"HTTP", b'/') => "this port answers with HTTP; use the port of the node's own address".to_owned(),
                 _ => format!(
@@ -512,8 +521,15 @@ impl Conn {
             });
         }
         self.fill(HEADER_LEN + length, deadline)?;
-        let body = self.filled.start + HEADER_LEN..self.filled.start + HEADER_LEN + length;
+        let mut body = self.filled.start + HEADER_LEN..self.filled.start + HEADER_LEN + length;
         self.filled.start = body.end;
+        if self.report_len != 0
+            && let Some(report) = self.buffer[body.clone()].last_chunk()
+        {
+            (self.report, self.has_reported) = (Some(ConnectionReport::parse(report)), true);
+            body.end -= ConnectionReport::LEN;
+            header.words -= (ConnectionReport::LEN / 8) as u32;
+        }
         self.last = body.clone();
         Ok((header, body))
     }
@@ -531,6 +547,11 @@ impl Conn {
         let mut bytes = [0; HEADER_LEN];
         bytes.copy_from_slice(&self.buffer[self.filled.start..self.filled.start + HEADER_LEN]);
         self.has_kept_transaction = Header::keeps_transaction(&bytes);
+        self.report_len = if ConnectionReport::follows(&bytes) {
+            ConnectionReport::LEN
+        } else {
+            0
+        };
         Ok(Header::parse(&bytes))
     }
 
