@@ -47,6 +47,9 @@ extern "C" fn glue_budget_log_allowance(node: Node) -> u64 {
 #[unsafe(no_mangle)]
 extern "C" fn glue_budget_started(node: Node, last_index: u64) {
     with(node, |budget| budget.started(last_index));
+    if let Some(node) = node {
+        node.storage.store.expect_replay(last_index);
+    }
 }
 
 /// False: `reason` says why it does not fit.

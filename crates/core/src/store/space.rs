@@ -3,7 +3,7 @@
 //! A deletion needs space before it frees any: in the log, and for its pages in the next checkpoint. So the node refuses other
 //! writes while some is left, and keeps a *reserve* allocated, which no other program can take. All sizes count blocks.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -82,6 +82,8 @@ pub(super) struct Watch {
     /// The further pages that may wait for a checkpoint: as far as the memory allows, and as far as the reserve covers them now.
     most_extra: AtomicUsize,
     extra: AtomicUsize,
+    /// The last index of the log that the node had at its start.
+    replays_until: AtomicU64,
     is_tight: AtomicBool,
     is_full: AtomicBool,
     is_missing: AtomicBool,
@@ -137,6 +139,11 @@ impl Store {
     /// as much first, so that the checkpoint succeeds even if another program fills the disk.
     pub fn allow_extra_unsaved(&self, pages: usize) {
         self.watch.most_extra.store(pages, Relaxed);
+    }
+
+    /// Keeps the larger reserve of the previous run until this entry is applied, because the log has pages that count on it.
+    pub fn expect_replay(&self, last_index: u64) {
+        self.watch.replays_until.store(last_index, Relaxed);
     }
 
     pub(super) fn most_extra_unsaved(&self) -> usize {
@@ -284,8 +291,13 @@ impl Store {
 
     /// Refills the reserve as far as that leaves room for a log segment, and releases the part that no unsaved pages need.
     pub(super) fn refill_reserve(&self) {
+        // Before the measurement, which then includes all pages of a replay that has ended.
+        let is_replaying = self.catalog.lock().applied.0 < self.watch.replays_until.load(Relaxed);
         if let (Some(file), Some((space, unsaved))) = (&self.blocks.file, self.measure_disk()) {
-            let in_use = unsaved.saturating_sub(self.most_unsaved / 2);
+            let in_use = match is_replaying {
+                true => usize::MAX,
+                false => unsaved.saturating_sub(self.most_unsaved / 2),
+            };
             let kept = in_use.min(space.reserved.saturating_sub(space.full_reserve()));
             let wanted = (space.full_reserve() + self.wanted_extra().max(kept))
                 .min(space.reserved + space.free.saturating_sub(segment() + for_starts()));

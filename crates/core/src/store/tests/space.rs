@@ -159,6 +159,11 @@ fn the_reserve_covers_the_further_unsaved_pages_of_large_data() {
         host.checkpoint();
         assert_eq!(measure(), (2 * SEGMENT, 6));
         directory.0.lock().foreign = host.free() - 3000;
+        // After a start, the entries that need the larger reserve are still in the log.
+        store.expect_replay(host.log.last() + 1);
+        host.checkpoint();
+        assert_eq!(measure(), (0, 6));
+        host.commit(0, &pages(2300, 2..=2));
         host.checkpoint();
         assert_eq!(measure(), (0, 4));
     });
