@@ -533,7 +533,7 @@ extern "C" {
 #define DQLITEPY_REQUEST_COMMIT 5
 
 /**
- * Action of a request: ends any transaction, and also succeeds without one.
+ * Action of a request: ends any transaction, and also succeeds without one. It can fail as dqlitepy_session_rollback.
  */
 #define DQLITEPY_REQUEST_ROLLBACK 6
 
@@ -941,6 +941,7 @@ int dqlitepy_rows_close(dqlitepy_handle rows);
  *
  * If the callback or the commit returns DQLITEPY_TRANSACTION_LOST, the transaction runs again: ten times at most, and only until
  * the session's timeout has passed. It is not repeated if dqlitepy_session_interrupt, an operator or a limit has ended it.
+ * If the callback has failed after reading a commit that may be lost, that code replaces its result.
  *
  * The callback owns the session, so threads can share it. The calls of other threads and of queues wait until this one returns, or
  * fail with DQLITEPY_TIMEOUT after the session's timeout. So the callback must not wait for such a call, nor use a statement handle
@@ -1278,7 +1279,8 @@ int dqlitepy_session_commit(dqlitepy_handle session);
  *
  * @param session the session
  * @note Blocks as dqlitepy_session_exec.
- * @return as dqlitepy_session_exec; DQLITEPY_SQL + 1 without a transaction
+ * @return as dqlitepy_session_exec; DQLITEPY_SQL + 1 without a transaction. DQLITEPY_TRANSACTION_LOST: it is rolled back, but may
+ *   have read a commit that is lost (docs/concepts/commits.md)
  */
 int dqlitepy_session_rollback(dqlitepy_handle session);
 
@@ -2253,17 +2255,19 @@ int dqlitepy_watcher_open_request(dqlitepy_handle session,
 /**
  * Returns the query's rows: at the first call the present ones, and later only if they differ from the last ones.
  *
- * The query runs again only after this function or dqlitepy_queue_watcher_await has asked for rows, so a slow caller gets fewer
- * results and causes no backlog. If several threads wait, one of them gets the rows. Later reads of the watcher's session see at
- * least the state of these rows, in every read mode.
+ * The query runs only while a call or a request waits, so a slow caller gets fewer results and causes no backlog. The answer
+ * covers all commits that the leader has reported before the call. If several threads wait, one of them gets the rows. Later reads
+ * of the watcher's session see at least the state of these rows, in every read mode.
  *
  * @param watcher the watcher
- * @param wait_ms how long to wait. A run that has not ended by then continues, and a later call gets its rows
+ * @param wait_ms how long to wait for a change
  * @param rows_out receives the rows, which are all in memory; the caller closes them with dqlitepy_rows_close. 0 on failure
- * @note Blocks for `wait_ms` at most. dqlitepy_watcher_close ends the wait.
- * @return DQLITEPY_OK or DQLITEPY_TIMEOUT (no new rows). DQLITEPY_NOLEADER if no leader has answered for the session's timeout, at
- *   most 4 s later; the watcher continues after it. DQLITEPY_SHUTDOWN if the watcher was closed during the call. Any other error,
- *   such as an SQL error or the stop of the session's node, ends the watcher, and each later call returns it again
+ * @note Blocks for `wait_ms`, and then until the query has run if a commit may have changed its rows. dqlitepy_watcher_close and
+ *   dqlitepy_session_interrupt end the wait.
+ * @return DQLITEPY_OK or DQLITEPY_TIMEOUT (no new rows). The watcher continues after DQLITEPY_INTERRUPTED, after DQLITEPY_NOLEADER
+ *   (no leader has answered for the session's timeout; at most 4 s later), and after an SQL error with SQLite's code 9 (the query
+ *   takes longer than that timeout). DQLITEPY_SHUTDOWN if the watcher was closed during the call. Any other error, such as another
+ *   SQL error or the stop of the session's node, ends the watcher, and each later call returns it again
  * @since 0.11.0
  */
 int dqlitepy_watcher_next(dqlitepy_handle watcher,
@@ -2271,8 +2275,21 @@ int dqlitepy_watcher_next(dqlitepy_handle watcher,
                           dqlitepy_handle *rows_out);
 
 /**
- * Queues a request that completes when dqlitepy_watcher_next has rows or an error. Call that function with a `wait_ms` of 0 then,
- * and submit this request again if it returns DQLITEPY_TIMEOUT.
+ * Like dqlitepy_watcher_next, for the moment at which dqlitepy_queue_watcher_await or dqlitepy_queue_watcher_refresh has completed.
+ * It never runs the query, so at other times its answer may be outdated.
+ *
+ * @param watcher the watcher
+ * @param rows_out as for dqlitepy_watcher_next
+ * @note Does not block.
+ * @return as dqlitepy_watcher_next
+ * @since 0.11.0
+ */
+int dqlitepy_watcher_take(dqlitepy_handle watcher,
+                          dqlitepy_handle *rows_out);
+
+/**
+ * Queues a request that completes when the watcher has new rows or an error. Call dqlitepy_watcher_take then, and submit this
+ * request again if that returns DQLITEPY_TIMEOUT.
  *
  * The result carries no rows, so cancelling the request or dropping its result loses nothing. The request has no time limit and
  * occupies no thread. It fails with DQLITEPY_SHUTDOWN when the watcher is closed.
@@ -2287,6 +2304,21 @@ int dqlitepy_watcher_next(dqlitepy_handle watcher,
 int dqlitepy_queue_watcher_await(dqlitepy_handle queue,
                                  uint64_t token,
                                  dqlitepy_handle watcher);
+
+/**
+ * Like dqlitepy_queue_watcher_await, but also completes once the rows are known to be unchanged. With dqlitepy_watcher_take, it
+ * does what dqlitepy_watcher_next does with a `wait_ms` of 0.
+ *
+ * @param queue the queue
+ * @param token is returned with the result
+ * @param watcher the watcher
+ * @note Does not block.
+ * @return as described for dqlitepy_queue_open
+ * @since 0.11.0
+ */
+int dqlitepy_queue_watcher_refresh(dqlitepy_handle queue,
+                                   uint64_t token,
+                                   dqlitepy_handle watcher);
 
 /**
  * Ends the watcher and frees its handle. Rows that it has given stay valid.
@@ -2308,8 +2340,9 @@ int dqlitepy_watcher_close(dqlitepy_handle watcher);
  *
  * @param session the session
  * @note Blocks only to roll back a transaction, and while another thread uses the session.
- * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_TIMEOUT, DQLITEPY_SHUTDOWN, DQLITEPY_STOPPED or
- *   DQLITEPY_MISUSE (rows are still arriving). After a failure the session is not reset
+ * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_TIMEOUT, DQLITEPY_SHUTDOWN, DQLITEPY_STOPPED,
+ *   DQLITEPY_MISUSE (rows are still arriving), or DQLITEPY_TRANSACTION_LOST and DQLITEPY_INTERRUPTED as for
+ *   dqlitepy_session_rollback. After a failure the session is not reset
  */
 int dqlitepy_session_reset(dqlitepy_handle session);
 

@@ -40,6 +40,10 @@ func attempt(ctx context.Context, held *sql.Conn, work func(*sql.Tx) error) erro
 	}
 	defer tx.Rollback()
 	if err := work(tx); err != nil {
+		// The error may rest on a commit that is lost, so errors.Is must not find it.
+		if lost := tx.Rollback(); errors.Is(lost, ErrTransactionLost) {
+			return fmt.Errorf("%w (after: %v)", lost, err)
+		}
 		return err
 	}
 	return tx.Commit()

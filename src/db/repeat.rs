@@ -15,12 +15,19 @@ impl SharedSession {
             attempts += 1;
             self.begin_managed(Mode::Immediate)?;
             let outcome = body().map_or_else(|| self.commit_managed().map(|()| None), |failure| Ok(Some(failure)));
-            let is_lost = match &outcome {
+            let outcome = match outcome {
                 Ok(None) => return outcome,
-                Ok(Some(failure)) => *failure == lost,
+                // The failure may rest on a commit that is lost.
+                Ok(Some(_)) => self.roll_back_managed().and(outcome),
+                Err(_) => {
+                    let _ = self.roll_back_managed();
+                    outcome
+                }
+            };
+            let is_lost = match &outcome {
+                Ok(failure) => *failure == Some(lost),
                 Err(error) => error.kind() == Kind::TransactionLost,
             };
-            self.roll_back_managed();
             if !is_lost || self.interrupts() != interrupts || !self.may_repeat(attempts, began.elapsed()) {
                 return outcome;
             }

@@ -47,8 +47,9 @@ pub struct dqlitepy_changes {
 ///
 /// @param session the session
 /// @note Blocks only to roll back a transaction, and while another thread uses the session.
-/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_TIMEOUT, DQLITEPY_SHUTDOWN, DQLITEPY_STOPPED or
-///   DQLITEPY_MISUSE (rows are still arriving). After a failure the session is not reset
+/// @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND, DQLITEPY_TIMEOUT, DQLITEPY_SHUTDOWN, DQLITEPY_STOPPED,
+///   DQLITEPY_MISUSE (rows are still arriving), or DQLITEPY_TRANSACTION_LOST and DQLITEPY_INTERRUPTED as for
+///   dqlitepy_session_rollback. After a failure the session is not reset
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_session_reset(session: dqlitepy_handle) -> c_int {
     guard_on(session, || object::<SharedSession>(session)?.resume(""))

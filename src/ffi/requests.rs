@@ -23,7 +23,7 @@ pub const DQLITEPY_REQUEST_BEGIN_DEFERRED: c_int = 3;
 pub const DQLITEPY_REQUEST_BEGIN_READ_ONLY: c_int = 4;
 /// Action of a request: commits. After any failure, send DQLITEPY_REQUEST_ROLLBACK.
 pub const DQLITEPY_REQUEST_COMMIT: c_int = 5;
-/// Action of a request: ends any transaction, and also succeeds without one.
+/// Action of a request: ends any transaction, and also succeeds without one. It can fail as dqlitepy_session_rollback.
 pub const DQLITEPY_REQUEST_ROLLBACK: c_int = 6;
 /// Flag of a request: the answer has only the changes.
 pub const DQLITEPY_REQUEST_NO_ROWS: c_int = 16;

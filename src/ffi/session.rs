@@ -284,7 +284,8 @@ pub extern "C" fn dqlitepy_session_commit(session: dqlitepy_handle) -> c_int {
 ///
 /// @param session the session
 /// @note Blocks as dqlitepy_session_exec.
-/// @return as dqlitepy_session_exec; DQLITEPY_SQL + 1 without a transaction
+/// @return as dqlitepy_session_exec; DQLITEPY_SQL + 1 without a transaction. DQLITEPY_TRANSACTION_LOST: it is rolled back, but may
+///   have read a commit that is lost (docs/concepts/commits.md)
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_session_rollback(session: dqlitepy_handle) -> c_int {
     guard_always_on(session, || object::<SharedSession>(session)?.rollback())

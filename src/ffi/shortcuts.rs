@@ -107,6 +107,7 @@ pub unsafe extern "C" fn dqlitepy_session_query_values(
 ///
 /// If the callback or the commit returns DQLITEPY_TRANSACTION_LOST, the transaction runs again: ten times at most, and only until
 /// the session's timeout has passed. It is not repeated if dqlitepy_session_interrupt, an operator or a limit has ended it.
+/// If the callback has failed after reading a commit that may be lost, that code replaces its result.
 ///
 /// The callback owns the session, so threads can share it. The calls of other threads and of queues wait until this one returns, or
 /// fail with DQLITEPY_TIMEOUT after the session's timeout. So the callback must not wait for such a call, nor use a statement handle

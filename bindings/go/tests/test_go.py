@@ -15,6 +15,7 @@ from support import ROOT, free_address, go, wait_until
 from support.ancestors import cluster_id, record_ancestor
 from support.banks import FAULTS, Host, run_bank
 from support.godqlite import Demo
+from support.lost_bases import check_repeats_after_lost_base
 from support.projects import project
 from support.seeds import chosen_seed
 from support.waiting import BUSY, NODE_TIMEOUT
@@ -252,3 +253,8 @@ def test_shutdown_hands_the_cluster_over(program, tmp_path):
         leader.terminate()
         assert leader.wait() == 0
         assert [host.ask("transfer k 0 1 5") for host in hosts.values()] == [["ok", "1"]]
+
+
+@pytest.mark.long
+def test_an_error_that_rests_on_a_lost_commit_is_not_passed_on(program, tmp_path):
+    check_repeats_after_lost_base(program("refusal"), tmp_path)

@@ -74,6 +74,8 @@ export abstract class Executor {
 class Attempt {
   /** The errors by which the library has said that this attempt is lost. */
   readonly losses = new Set<unknown>();
+  /** The rollback's report that the attempt may have read a commit which is lost. */
+  lostBase?: DatabaseError;
   wasAborted = false;
   /** Whether the session is known to be outside a transaction. */
   isClean = false;
@@ -133,7 +135,12 @@ class Attempt {
 
   /** Never fails: a session that cannot roll back is closed. */
   rollback(): Promise<void> {
-    return this.#end ?? this.#endWith(this.session.request(library.ROLLBACK));
+    const noteLoss = (error: unknown) => {
+      if (!(error instanceof DatabaseError) || error.libraryCode !== library.TRANSACTION_LOST) throw error;
+      this.lostBase = error;
+      this.losses.add(error);
+    };
+    return this.#end ?? this.#endWith(this.session.request(library.ROLLBACK).catch(noteLoss));
   }
 
   #endWith(last: Promise<unknown>): Promise<void> {
@@ -207,9 +214,11 @@ export class Transaction extends Inside {
     return this.#attempt.commit();
   }
 
-  /** Does nothing after the transaction's end, and never fails. */
-  rollback(): Promise<void> {
-    return this.#attempt.rollback();
+  /** Does nothing after the transaction's end. Fails only if the transaction may have read a commit that is lost. */
+  async rollback(): Promise<void> {
+    const wasOpen = !this.closed;
+    await this.#attempt.rollback();
+    if (wasOpen && this.#attempt.lostBase) throw this.#attempt.lostBase;
   }
 
   /** The same as `rollback`. */
@@ -289,8 +298,10 @@ export class Client extends Executor {
           const result = await work(new Inside(this.intMode, attempt));
           await attempt.commit();
           return result;
-        } catch (error) {
+        } catch (own) {
           await attempt.rollback();
+          const lostBase = checked.signal?.aborted ? undefined : attempt.lostBase;
+          const error = lostBase ? Object.assign(lostBase, { cause: own }) : own;
           const isLost = attempt.losses.has(DatabaseError.find(error)) && !attempt.wasAborted && !session.hasLostSettings;
           if (!isLost || this.closed || !session.mayRepeat(attempts, performance.now() - began)) throw error;
         }

@@ -15,6 +15,7 @@ import pytest
 from support import ROOT, free_address, nodejs, wait_until
 from support.ancestors import cluster_id, record_ancestor
 from support.banks import run_bank
+from support.lost_bases import check_repeats_after_lost_base
 from support.projects import project
 from support.seeds import chosen_seed
 from support.worker_reads import READS, serving_reads
@@ -181,3 +182,26 @@ def test_an_unknown_outcome_is_not_repeated(app, tmp_path):
         write = f"async (tx) => {{ runs++; await tx.execute('INSERT INTO t VALUES (1)'); {freeze} }}"
         code = f"let runs = 0; await db.runTransaction({write}).catch((error) => console.log(error.code, runs))"
         assert tell(leader, code) == "DQLITEPY_UNKNOWN 1"
+
+
+REFUSAL = """
+import { createInterface } from "node:readline";
+import { open } from "dqlitepy";
+const db = await open(process.argv[1]);
+const input = createInterface({ input: process.stdin })[Symbol.asyncIterator]();
+async function refuse(tx) {
+  const { count } = (await tx.execute("SELECT count(*) AS count FROM t")).rows[0];
+  console.log(String(count));
+  await input.next();
+  throw new Error(`refused ${count}`);
+}
+for (let calls = 0; calls < 2; calls++) {
+  await db.runTransaction(refuse).catch((error) => console.log(error.message));
+  await input.next();
+}
+"""
+
+
+@pytest.mark.long
+def test_an_error_that_rests_on_a_lost_commit_is_not_passed_on(app, tmp_path):
+    check_repeats_after_lost_base(["node", "--input-type=module", "-e", REFUSAL], tmp_path, cwd=app)

@@ -361,15 +361,16 @@ impl SharedSession {
     }
 
     /// Ends the transaction by closing its connection, after waiting for another thread's call without a deadline.
-    pub(in crate::db) fn abandon_transaction(&self) {
+    pub(in crate::db) fn abandon_transaction(&self) -> Result<()> {
         let feed = self.feed.lock().clone();
         if let Some(feed) = feed {
             self.drop_rows_for_rollback(&feed);
         }
         let mut core = self.core.lock();
         core.drop_connection("its rollback has failed");
-        core.roll_back_managed(self.deadline());
+        let confirmed = core.roll_back_managed(self.deadline());
         self.in_transaction.store(core.in_transaction(), Ordering::Release);
+        confirmed
     }
 
     pub(crate) fn metrics(&self) -> &Metrics {

@@ -74,6 +74,10 @@ impl Session {
             failed => self.run_after(failed, statement, call, began, deadline),
         };
         local_reads::note_time(self, statement, began);
+        // The caller now knows of a loss. But drivers hide the errors of unread rows, and of ROLLBACK TO after an exception.
+        if !call.continues() && !matches!(statement.kind, Sql::RollbackTo(_)) {
+            self.leader.unconfirmed_base = None;
+        }
         let progress = if was_in_transaction {
             self.progress
         } else {
@@ -220,10 +224,8 @@ impl Session {
             let mut answer = None;
             match step {
                 Step::Fail => {
-                    let base = receipts::Base::of(self).filter(|_| at.scope == Scope::Transaction);
                     let error = self.fail(&statement, failed, at.scope, at.time_left.is_zero());
-                    let ended = self.end_lost(&statement, refusal.unwrap_or(error))?;
-                    return base.map_or(Ok(()), |it| it.confirm(self, deadline)).map(|()| ended);
+                    return self.end_lost(&statement, refusal.unwrap_or(error), deadline);
                 }
                 Step::Wait(pause) => {
                     self.metrics().add(Count::Retries, 1);
@@ -307,7 +309,7 @@ impl Session {
             return Err(Error::sql(READ_ONLY, text));
         }
         if let Err(lost) = self.connection().transaction.check() {
-            return self.end_lost(statement, lost).map(Ok);
+            return self.end_lost(statement, lost, deadline).map(Ok);
         }
         check_text(statement.text)?;
         if self.place() == Place::Leader {
@@ -604,12 +606,12 @@ impl Session {
     }
 
     /// Returns `error`, unless the statement is the ROLLBACK of a lost transaction, which has ended with its connection.
-    fn end_lost(&mut self, statement: &Statement<'_>, error: Error) -> Result<Changes> {
+    fn end_lost(&mut self, statement: &Statement<'_>, error: Error, deadline: Instant) -> Result<Changes> {
         let transaction = &mut self.connection().transaction;
         if statement.kind != Sql::Rollback || transaction.cause_of_loss().is_none() {
             return Err(error);
         }
         *transaction = Transaction::None;
-        Ok(Changes::default())
+        receipts::confirm_base(self, deadline).map(|()| Changes::default())
     }
 }

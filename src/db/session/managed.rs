@@ -36,9 +36,9 @@ impl Session {
         !matches!(loss, Some(Cause::Stopped | Cause::UnknownCommit))
     }
 
-    pub(in crate::db) fn roll_back_managed(&mut self, deadline: Instant) {
+    pub(in crate::db) fn roll_back_managed(&mut self, deadline: Instant) -> Result<()> {
         self.is_managed = false;
-        self.roll_back(deadline);
+        self.roll_back_for_caller(deadline)
     }
 
     #[inline(never)]

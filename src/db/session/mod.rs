@@ -307,11 +307,25 @@ impl Session {
             .abandon("its rows were closed in the middle", Cause::Other);
     }
 
-    /// Rolls back a transaction that the library itself has begun, and closes the connection if that fails.
+    /// Rolls back a transaction of the library's own, whose reads no program relies on.
     pub(super) fn roll_back(&mut self, deadline: Instant) {
-        if self.in_transaction() && self.exec(&Statement::of("ROLLBACK"), deadline).is_err() {
-            self.connection().close();
-            self.connection().transaction = Transaction::None;
+        let _ = self.roll_back_for_caller(deadline);
+    }
+
+    /// Ends any transaction, by closing the connection if necessary. Fails only as `receipts::confirm_base`.
+    pub(super) fn roll_back_for_caller(&mut self, deadline: Instant) -> Result<()> {
+        if !self.in_transaction() {
+            return Ok(());
+        }
+        let Err(error) = self.exec(&Statement::of("ROLLBACK"), deadline) else {
+            return Ok(());
+        };
+        let has_ended = !self.in_transaction();
+        self.connection().close();
+        self.connection().transaction = Transaction::None;
+        match error.kind() {
+            Kind::TransactionLost | Kind::Interrupted if has_ended => Err(error),
+            _ => receipts::confirm_base(self, deadline),
         }
     }
 

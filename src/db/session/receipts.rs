@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::call::Call;
+use super::connection::Base;
 use super::connection::legacy::commit_nothing;
 use super::connection::statements::numbers;
 use super::failure::{Failed, failure, not_applied, rows_are_lost, without_rows};
@@ -126,45 +127,50 @@ pub(super) fn await_undecided(session: &Session, deadline: Instant) -> Result<()
     Ok(())
 }
 
-/// The last log entry that an open transaction has seen before it was durable.
-#[derive(Clone, Copy)]
-pub(super) struct Base {
-    term: u64,
-    index: u64,
+/// Fails if the transaction that a ROLLBACK has just ended without its connection may have read a lost commit. Success would let
+/// the program trust what it has read. A pipelined transaction promises nothing before its commit.
+#[cold]
+pub(super) fn confirm_base(session: &mut Session, deadline: Instant) -> Result<()> {
+    let base = session.leader.unconfirmed_base.take();
+    let Some(Base { term, index }) = base.filter(|_| !session.settings.pipelines_commits) else {
+        return Ok(());
+    };
+    let mut question = Question {
+        term,
+        writer: 0,
+        request: index,
+        since: u64::MAX,
+        fence: 0,
+    };
+    if is_applied_by_follower(session, &question, deadline) {
+        return Ok(());
+    }
+    match ask_cluster(&mut inquirer_for(session), &mut question, deadline) {
+        Ok(Answer::Applied(_)) => Ok(()),
+        Err(error) if matches!(error.kind(), Kind::Interrupted | Kind::Shutdown) => Err(error),
+        _ => Err(Error::new(
+            Kind::TransactionLost,
+            "the transaction is rolled back, but do not rely on what it has read: the leader has failed, and a commit \
+             before it may be lost",
+        )),
+    }
 }
 
-impl Base {
-    /// Returns the base that the end of the session's transaction depends on. A pipelined one promises nothing before its commit.
-    pub(super) fn of(session: &Session) -> Option<Self> {
-        let fingerprint = session.leader.fingerprint();
-        let early = fingerprint.filter(|it| it.is_early && !session.settings.pipelines_commits)?;
-        Some(Self {
-            term: session.leader.writer()?.term,
-            index: early.index,
-        })
-    }
-
-    /// Fails unless the base is committed. A ROLLBACK that has lost its leader calls this, because its success would let the
-    /// program trust what it has read.
-    #[cold]
-    pub(super) fn confirm(self, session: &Session, deadline: Instant) -> Result<()> {
-        let mut question = Question {
-            term: self.term,
-            writer: 0,
-            request: self.index,
-            since: u64::MAX,
-            fence: 0,
-        };
-        match ask_cluster(&mut inquirer_for(session), &mut question, deadline) {
-            Ok(Answer::Applied(_)) => Ok(()),
-            Err(error) if matches!(error.kind(), Kind::Interrupted | Kind::Shutdown) => Err(error),
-            _ => Err(Error::new(
-                Kind::TransactionLost,
-                "the transaction is rolled back, but do not rely on what it has read: the leader has failed, and a commit \
-                 before it may be lost",
-            )),
-        }
-    }
+/// Most bases have long been committed. Any member can confirm that, even without a leader or a majority.
+fn is_applied_by_follower(session: &Session, question: &Question, deadline: Instant) -> bool {
+    let connector = session.connector().for_call(session.wake());
+    let now = Instant::now();
+    let until = (now + deadline.saturating_duration_since(now) / 2).min(now + limits::PROBE);
+    let has_applied = |address: &String| {
+        let conn = connector.dial_member(address, until).ok();
+        let answer = conn.and_then(|(mut conn, _)| ask(&mut conn, &mut question.clone(), until));
+        matches!(answer, Some(Answer::Applied(_)))
+    };
+    let candidates = connector.candidates();
+    candidates
+        .iter()
+        .filter(|it| **it != session.leader.address && Instant::now() < until)
+        .any(has_applied)
 }
 
 /// Returns a sibling that does not wait for this session's undecided write, and can therefore ask about it.

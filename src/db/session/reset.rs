@@ -26,7 +26,7 @@ pub(crate) struct StateReport {
 /// outcome stays on record, so that the next user's statements wait for it.
 pub(in crate::db) fn resume(session: &mut Session, saved: &str, deadline: Instant) -> Result<()> {
     let saved = Saved::parse(saved)?;
-    session.roll_back(deadline);
+    session.roll_back_for_caller(deadline)?;
     // Closing the connection frees its temporary tables. It also makes the next statement report the saved ones as lost.
     session
         .leader

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -22,6 +23,11 @@ from libdqlitepy._turns.rules import DROP, END, PROBE, Verdict
 from libdqlitepy._turns.scopes import Block, Call, Level, Scope
 
 
+def _is_stopping() -> bool:
+    """Whether a cancellation, KeyboardInterrupt or exit is being handled. No error may replace that, or cause a repetition."""
+    return not isinstance(sys.exc_info()[1], Exception | None)
+
+
 class Transactions(Session):
     @procedure
     def _ask_for_turn(self, call: Call) -> Steps[Verdict]:
@@ -32,7 +38,8 @@ class Transactions(Session):
             if verdict is END or not (yield from self._offer_lock()):
                 yield from self._end_empty(tells=not call.ends_losses)
         if verdict is DROP:
-            yield from self._surely(self._rollback)
+            with suppress(errors.TransactionLostError):  # the reads were another caller's
+                yield from self._surely(self._rollback)
             self._turns.finish(self._session, True)
             raise errors.ProgrammingError(messages.DROPPED)
         return verdict
@@ -101,12 +108,18 @@ class Transactions(Session):
         elif levels.abandon(self._turns, level):
             with suppress(errors.Error):  # an error here would hide an unknown outcome, and the next caller repeats the undo
                 yield from self._surely(partial(self._turn, self._undo_abandoned, purpose="fetch"))
+            lost_base, level.lost_base = level.lost_base, None
+            if lost_base and not _is_stopping():
+                raise lost_base  # the block's own exception may rest on a lost commit
 
     @procedure
     def _undo_abandoned(self) -> Steps[None]:
         while scope := self._turns.abandoned():
             if not (yield from self._undo_savepoint(scope)):
-                yield from self._rollback()
+                try:
+                    yield from self._rollback()
+                except errors.TransactionLostError as error:
+                    scope.lost_base = error
             self._turns.note_undone(scope, in_transaction=self._in_transaction)
 
     @procedure
@@ -153,7 +166,7 @@ class Transactions(Session):
     def _fail_block(self, scope: Scope | None) -> Steps[None]:
         if isinstance(scope, Level):
             return (yield from self._abandon(scope))
-        turns, is_abandoned = self._turns, True
+        turns, is_abandoned, is_stopping = self._turns, True, _is_stopping()
         # The function of run_transaction may catch the error of a nested block, and must not store only its remaining changes.
         outer = turns.scopes.current()
         is_in_attempt = not scope and 0 < outer.attempt_depth <= outer.exits
@@ -169,6 +182,10 @@ class Transactions(Session):
             if self._session:
                 yield from self._wait(self.rollback())
             is_abandoned = False
+        except errors.TransactionLostError:  # the rollback is done, but the block's own exception may rest on a lost commit
+            is_abandoned = False
+            if not is_stopping:
+                raise
         finally:
             if loses_outer:
                 outer.is_lost = True
@@ -307,7 +324,8 @@ class Transactions(Session):
         def end() -> Steps[None]:
             hold, losers = empty.give_up(), list(empty.failed.values()) if empty.says_fail else []
             try:
-                yield from self._rollback()
+                with suppress(errors.TransactionLostError):  # the errors of its changes have waited for the earlier commits
+                    yield from self._rollback()
             finally:
                 hold.has_lost_rows |= bool(losers)
                 turns.untold.update(dict.fromkeys(losers, messages.ROWS_LOST))

@@ -25,6 +25,7 @@ class Scope:
     is_abandoned = False  # whether the next caller has to undo the changes that the scope still owns
     exits = 0  # how many `with db:` statements have yet to leave the scope
     attempt_depth = 0  # while a run_transaction runs in the scope: the value of `exits` for its function
+    lost_base: errors.Error | None = None  # the error of its undo, which another caller may have made
     snapshot: Snapshot | None = None
     generator = 0  # identifies the generator that has begun this level, and may yield inside it
     has_changes_of_loop = False  # whether the loop over that generator has made changes

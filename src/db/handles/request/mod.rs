@@ -79,10 +79,7 @@ impl SharedSession {
             (Action::Whole, all) => self.run_entries(how, all, failed),
             (Action::Begin(mode), []) => self.begin_managed(mode).map(nothing),
             (Action::Commit, []) => self.commit_managed().map(nothing),
-            (Action::Rollback, []) => {
-                self.roll_back_managed();
-                Ok(Answer::default())
-            }
+            (Action::Rollback, []) => self.roll_back_managed().map(nothing),
             (Action::Run, _) => Err(Error::invalid("this request needs exactly one entry")),
             _ => Err(Error::invalid(
                 "a request that begins or ends a transaction has no entries",

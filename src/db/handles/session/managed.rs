@@ -21,17 +21,19 @@ impl SharedSession {
         self.call_sql("COMMIT", Session::commit_managed)
     }
 
-    /// Ends any transaction, even if the call is cancelled or the leader does not answer.
-    pub(in crate::db) fn roll_back_managed(&self) {
+    /// Ends any transaction, even if the call is cancelled or the leader does not answer. Fails only if the transaction may have
+    /// read a commit that is lost.
+    pub(in crate::db) fn roll_back_managed(&self) -> Result<()> {
         self.may_repeat.store(false, Ordering::Relaxed);
         let rolled_back = self.call_sql("ROLLBACK", |core, deadline| {
             self.may_repeat.store(core.is_repeatable(), Ordering::Relaxed);
-            core.roll_back_managed(deadline);
-            Ok(())
+            Ok(core.roll_back_managed(deadline))
         });
-        // Later writes would join a transaction that stays open, and be lost with it.
-        if rolled_back.is_err() && !self.is_closed() {
-            self.abandon_transaction();
+        match rolled_back {
+            Ok(confirmed) => confirmed,
+            Err(_) if self.is_closed() => Ok(()),
+            // Later writes would join a transaction that stays open, and be lost with it.
+            Err(_) => self.abandon_transaction(),
         }
     }
 

@@ -62,6 +62,13 @@ pub(super) enum Role {
     Copy,
 }
 
+/// The last log entry that a transaction has seen before it was durable.
+#[derive(Clone, Copy)]
+pub(super) struct Base {
+    pub(super) term: u64,
+    pub(super) index: u64,
+}
+
 /// A connection that can be opened again. Outside `live` it still describes the last one after that has closed.
 pub(in crate::db) struct Connection {
     pub(super) role: Role,
@@ -80,6 +87,8 @@ pub(in crate::db) struct Connection {
     last_report: Option<ConnectionReport>,
     /// The result of `Connector::begin_read`, until the statement or transaction has ended.
     pub(super) open_read: Option<Box<dyn Send + Sync>>,
+    /// The base of the transaction that was open when the connection closed, until the program has learned of that loss.
+    pub(super) unconfirmed_base: Option<Base>,
 }
 
 /// What ends when the connection closes.
@@ -153,6 +162,7 @@ impl Connection {
             reported_rowid: None,
             last_report: None,
             open_read: None,
+            unconfirmed_base: None,
         }
     }
 
@@ -290,7 +300,13 @@ impl Connection {
 
     /// Forgets the connection, and returns its socket. The caller decides what becomes of `transaction`.
     pub(in crate::db) fn close(&mut self) -> Option<Conn> {
+        let early = self.fingerprint().filter(|it| it.is_early && self.is_inside());
+        let base = early.zip(self.writer()).map(|(early, writer)| Base {
+            term: writer.term,
+            index: early.index,
+        });
         let conn = std::mem::take(&mut self.live).conn?;
+        self.unconfirmed_base = base;
         self.was_abandoned = conn.is_abandoned;
         self.last_report = conn.report.or(self.last_report);
         Some(conn)
