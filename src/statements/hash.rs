@@ -2,6 +2,8 @@
 //!
 //! This matters for applications that put values into the SQL text instead of binding parameters.
 
+use std::cell::Cell;
+
 use dqlitepy_common::sql::{Class, first};
 
 /// Mixes `bytes` into `hash`, eight at a time.
@@ -25,6 +27,18 @@ pub(crate) fn exact(sql: &[u8]) -> u32 {
 
 /// Hashes a statement with only the types of its literals. Statements with the same hash usually take equally long.
 pub(crate) fn kind(sql: &[u8]) -> u32 {
+    thread_local! {
+        /// The last text's exact hash and its kind. One call asks up to four times, and that hash is much cheaper than a scan.
+        static LAST: Cell<Option<(u64, u32)>> = const { Cell::new(None) };
+    }
+    let exact = add(0, sql);
+    let known = LAST.get().filter(|(last, _)| *last == exact);
+    let kind = known.map_or_else(|| scan(sql), |(_, kind)| kind);
+    LAST.set(Some((exact, kind)));
+    kind
+}
+
+fn scan(sql: &[u8]) -> u32 {
     // The tokens before the first digit or string need not be scanned, unless a name in quotes may contain that byte.
     let mut at = match sql.iter().position(|&byte| byte.is_ascii_digit() || byte == b'\'') {
         Some(at) if sql[..at].iter().any(|byte| matches!(byte, b'"' | b'`' | b'[')) => 0,

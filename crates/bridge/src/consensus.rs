@@ -220,7 +220,7 @@ with_rules! {
         ms
     }
     fn glue_rules_lease_for(rules, view: &View, now: u64, granted: &mut u64) -> u64 {
-        observe(rules, view, false, now);
+        // The glue has just called `glue_rules_current_for`, which has observed this view.
         let ms;
         (ms, *granted) = rules.lease_for(&view.log, now);
         ms

@@ -25,6 +25,9 @@ use crate::variation::tunable;
 /// If at most this many pages have changed, a VERSION response includes their content as well as their numbers, so that the
 /// client need not request them with FETCH.
 const MOST_SENT: usize = 8;
+/// The same if only workers ask, which are on this host. Beside steady writers they would fetch those pages one by one.
+const MOST_SENT_TO_WORKERS: usize = 15;
+const _: () = assert!(6 * 8 + MOST_SENT_TO_WORKERS * (8 + PAGE_SIZE) <= LARGEST_VERSION);
 
 /// The maximum number of pages in a PAGES response, chosen so that it fits into a client's 1 MiB buffer.
 pub(super) const PAGES_OF_ANSWER: usize = 240;
@@ -290,7 +293,11 @@ impl Store {
         let mut out = Room::new(rest);
         out.words(numbers.iter().copied().map(u64::from));
         let (listed, mut sent) = (out.size, 0);
-        if (1..=tunable(MOST_SENT)).contains(&numbers.len()) {
+        let most = match record.keeps_versions() {
+            true => MOST_SENT,
+            false => MOST_SENT_TO_WORKERS,
+        };
+        if (1..=tunable(most)).contains(&numbers.len()) {
             let tree = catalog.tree_of(name)?;
             let mut read = |number| tree.read(&self.blocks, number, out.next(), Access::cached(Wait::No));
             sent = numbers.iter().take_while(|number| read(**number).is_ok()).count();

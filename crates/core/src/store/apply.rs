@@ -167,15 +167,13 @@ impl Store {
     ) -> Result<Applied> {
         let inner = &mut *database.inner.lock();
         let is_own = !inner.is_broken && (1..=inner.pending.len()).contains(&entry.own);
+        let keeps_versions = (catalog.history.get(&database.name)).is_some_and(|it| it.keeps_versions());
         // Without this a VACUUM would be in memory three times: as the old pages, as the entry, and as the new pages.
         let reuses_frames = is_large(command.pages().len())
             && command.part.is_none()
             && !self.is_in_files()
             && Arc::strong_count(&inner.state) == 1
-            && catalog
-                .history
-                .get(&database.name)
-                .is_none_or(|it| !it.keeps_versions());
+            && !keeps_versions;
         let own = (is_own && command.part.is_none()).then(|| own_change(inner, entry));
         let mut change = match own.transpose()?.flatten() {
             Some(change) => change,
@@ -199,7 +197,8 @@ impl Store {
         };
         let is_recorded = catalog.history.get(&database.name).is_some() && !change.deletes;
         let mut step = is_recorded.then(|| self.step(inner, entry.index, &change, size));
-        if let Some(step) = step.as_mut().filter(|_| reuses_frames) {
+        // While the step shares the tree, the change has to copy each node on its path.
+        if let Some(step) = step.as_mut().filter(|_| !keeps_versions) {
             step.before = Tree::default();
         }
         let before = inner.state.share();
