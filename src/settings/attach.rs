@@ -36,6 +36,7 @@ impl Cluster {
             return Ok(known.connector);
         }
         let wishes = Wishes {
+            address: self.node.as_ref().map(|it| it.config.address.clone()),
             listed: self.members.clone(),
             tls: self.tls.as_ref().map(Tls::new).transpose()?,
             requires_tls: self.requires_tls,
@@ -55,8 +56,8 @@ impl Cluster {
         drop(all);
         if self.describes_node() {
             log::warn(format_args!(
-                "a service owns the node in {}, so address and the node's other settings have no effect here. What to do: leave \
-                 them out. If the service is gone for good, delete {SERVICE_RECORD} in that directory",
+                "a service owns the node in {}, so this process starts none, and the node's settings have no effect here. What to do: \
+                 leave them and address out. If the service is gone for good, delete {SERVICE_RECORD} in that directory",
                 dir.display()
             ));
         }

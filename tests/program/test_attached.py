@@ -3,6 +3,7 @@
 import os
 import re
 import shutil
+import sqlite3
 import subprocess
 import sys
 import textwrap
@@ -130,13 +131,97 @@ def test_a_setting_without_effect_is_refused(keys, message):
     assert os.listdir() == []
 
 
+def copy_of(member, name="copy"):
+    """Files may vanish meanwhile, so this leaves out the log and drafts."""
+    return shutil.copytree(member.dir, name, ignore=shutil.ignore_patterns("open-*", "*.new"))
+
+
+def refuses(origin, directory, message="NoLeaderError.*may be a copy", **keys):
+    with pytest.raises(Raised, match=message):
+        attach(origin, directory, timeout_ms=500, **keys)("c.execute('INSERT INTO t VALUES (1)').rowcount")
+
+
+@pytest.mark.parametrize("count", [pytest.param(1, marks=pytest.mark.long), 3])
+def test_a_copy_of_a_directory_does_not_lead_to_the_original(origin, tmp_path, count):
+    with servers(tmp_path / "cluster", count, "--service") as cluster:
+        member = cluster.nodes[-1]
+        app = attach(origin, member.dir)
+        app("c.execute('CREATE TABLE t (a)')")
+        copy, unowned = copy_of(member), copy_of(member, "unowned")
+        os.remove(f"{unowned}/{RECORD}")
+        refuses(origin, copy)
+        refuses(origin, unowned)
+        refuses(origin, copy, address=member.address)
+        for directory in (copy, member.dir):
+            refuses(origin, directory, f"ProgrammingError.*its address is {member.address}, not", address=free_address())
+        # A failed start must not make the copy pass for the original.
+        assert run("serve", copy, "--service").returncode != 0
+        refuses(origin, copy)
+
+        # Now nothing answers at the copy's address, as on another host while the original is down.
+        assert member.stop() == 0
+        refuses(origin, copy)
+        if count > 1:
+            assert attach(origin, member.dir)(COUNT) == 0
+        member.dir.rename("former")
+        refuses(origin, "former")
+        shutil.copytree("former", member.dir)
+        refuses(origin, member.dir)
+        member.serve()
+        assert app(COUNT) == attach(origin, member.dir)(COUNT) == 0
+
+
 @pytest.mark.long
-def test_a_copy_of_a_lone_directory_does_not_lead_to_the_original(origin, server):
+def test_a_lone_directory_does_not_lead_to_its_running_copy(origin, server):
     start(server)
-    ok("--create", server.dir, "app.db", "CREATE TABLE t (a)")
-    shutil.copytree(server.dir, "copy", ignore=shutil.ignore_patterns("open-*"))
-    with pytest.raises(Raised, match=r"is not the node of .*copy, which is stopped"):
-        attach(origin, "copy", timeout_ms=1000)(COUNT)
+    assert server.stop() == 0
+    server.spawn_command(PROGRAM, "serve", copy_of(server))
+    ok("--create", server.address, "app.db", "CREATE TABLE t (a)")
+    refuses(origin, server.dir, "is not the node of .*, which is stopped")
+
+
+@pytest.mark.long
+@pytest.mark.needs("unshare --map-root-user --pid --fork --mount-proc")
+def test_a_container_attaches_to_a_node_without_a_record(server):
+    server.arguments = ()
+    start(server)
+    code = f"import libdqlitepy; libdqlitepy.open('app.db', dir={str(server.dir)!r}).execute('SELECT 1')"
+    command = ["unshare", "--map-root-user", "--pid", "--fork", "--mount-proc", sys.executable, "-c", code]
+    subprocess.run(command, timeout=120, check=True)
+
+
+@pytest.mark.parametrize("count", [1, pytest.param(3, marks=pytest.mark.long)])
+def test_a_process_follows_its_node_to_a_new_address(origin, tmp_path, count):
+    with servers(tmp_path / "cluster", count, "--service") as cluster:
+        member, address = cluster.nodes[-1], free_address()
+        apps = [attach(origin, member.dir), attach(origin, member.dir, address=member.address)]
+        apps[0]("c.execute('CREATE TABLE t (a)')")
+        assert [it(COUNT) for it in apps] == [0, 0]
+        assert member.stop() == 0
+        if count > 1:
+            ok("move", "--yes", "--address", address, member.dir)
+        member.spawn_command(PROGRAM, "serve", "--service", member.dir, "--address", address)
+        member.wait_for_log(f"{address} serves ")
+        for app in apps:
+            # A write on the connection that the stop has closed could have an unknown outcome.
+            app(COUNT)
+            app("c.execute('INSERT INTO t VALUES (1)').rowcount")
+        assert [it(COUNT) for it in [*apps, attach(origin, member.dir)]] == [2] * 3
+
+
+def test_only_a_service_that_has_started_or_waits_leaves_a_record(origin, server):
+    app = attach(origin, "embedded", address=server.address)
+    app("c.execute('CREATE TABLE t AS SELECT 1 AS a')")
+    for directory, message in ((Path("embedded"), "an application or another service runs"), (server.dir, "cannot listen")):
+        assert message in fails("serve", directory, "--service", "--address", server.address)
+        assert not (directory / RECORD).exists()
+    app.kill()
+    app = attach(origin, "embedded", address=server.address)
+    assert app(COUNT) == 1
+    app.kill()
+    server.serve(f"{server.address},{free_address()},{free_address()}")
+    wait_until((server.dir / RECORD).exists)
+    assert server.stop() == 0 and (server.dir / RECORD).exists()
 
 
 def test_a_host_moves_from_embedding_to_the_service_and_back(origin, server):
@@ -145,8 +230,7 @@ def test_a_host_moves_from_embedding_to_the_service_and_back(origin, server):
     first("c.execute('CREATE TABLE t AS SELECT 1 AS a')")
     second = attach(origin, server.dir, **keys)
     # A worker from before the record would take the node over.
-    server.serve()
-    assert server.wait_for_exit() == 1 and (server.dir / RECORD).exists()
+    (server.dir / RECORD).touch()
     first.kill()
     second.send(COUNT)
     start(server)
@@ -280,13 +364,18 @@ def test_the_recipe_copies_production_to_a_laptop(origin, server, tmp_path):
     for folder in ("host", "project", "temporary"):
         os.mkdir(folder)
     path = os.pathsep.join([str(PROGRAM.parent), os.path.dirname(sys.executable), os.environ["PATH"]])
+    variables = os.environ | {"PATH": path, "TMPDIR": str(tmp_path / "temporary")}
+    assert (
+        subprocess.run(["bash", "-c", f"ssh() ( exit 9 )\n{recipe}"], cwd="project", env=variables, check=False).returncode == 9
+    )
+    with closing(sqlite3.connect("project/app.db")) as former:
+        former.execute("CREATE TABLE former (a)")
     start(server)
     for rows in (1, 2):
         ok("--create", server.dir, "app.db", "CREATE TABLE IF NOT EXISTS t (a); INSERT INTO t VALUES (1)")
-        script = f'ssh() ( cd ../host && sh -c "$2" )\n{recipe}'
-        variables = os.environ | {"PATH": path, "TMPDIR": str(tmp_path / "temporary")}
+        script = f'ssh() ( cd {os.path.abspath("host")} && sh -c "$2" )\n{recipe}'
         subprocess.run(["bash", "-c", script], cwd="project", env=variables, timeout=120, check=True)
-        assert [os.listdir(it) for it in ("host", "project", "temporary")] == [[], ["data"], []]
+        assert [sorted(os.listdir(it)) for it in ("host", "project", "temporary")] == [[], ["app.db", "data"], []]
         laptop = attach(origin, "project/data", address=address)
         assert laptop(COUNT) == rows
         laptop("db.shutdown()")

@@ -46,7 +46,6 @@ def test_no_job_is_lost(tmp_path, earlier):
         def finish():
             wait_until(lambda: set(done.read_text().split()) == set(tasks), 60, done.read_text)
 
-        producers[2]("create_table()")
         put(producers)
         # The new version dies in its first job on two hosts, and leaves its claims behind.
         for producer, member in zip(producers[:2], cluster.nodes, strict=False):
@@ -72,6 +71,9 @@ def test_no_job_is_lost(tmp_path, earlier):
             wait_until(lambda: all_vote(cluster), 60)
         finish()
         wait_until(lambda: producers[0]("db.execute('SELECT count(*) FROM job').fetchone()") == [0], 60)
+        producers[0]("db.execute(\"INSERT INTO job (task, tries) VALUES ('given up', ?)\", [MOST_TRIES]); db.commit()")
+        put(producers, 1)
+        finish()
         # A worker answers only when an error has ended its loop.
         for worker in workers:
             worker.channel.setblocking(False)

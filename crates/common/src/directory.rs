@@ -13,6 +13,21 @@ pub fn is_owned_by_service(dir: &Path) -> bool {
     dir.join(SERVICE_RECORD).symlink_metadata().is_ok()
 }
 
+/// Returns the line of `SERVICE_RECORD` that identifies this very directory. It differs for a copy, a snapshot and a renamed
+/// directory, and on another host. A reboot changes it too, because nothing else tells a host from its clone.
+pub fn place_line(dir: &Path) -> io::Result<String> {
+    let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
+    let (boot, found, path) = (boot.trim(), fs::metadata(dir)?, resolve(dir)?);
+    let path = path.as_os_str().as_encoded_bytes().escape_ascii();
+    Ok(format!("place: {boot} {} {} {path}\n", found.dev(), found.ino()))
+}
+
+/// Returns true if a service has run the node in this very directory since the host's boot.
+pub fn has_service_run_in(dir: &Path) -> bool {
+    let record = fs::read_to_string(dir.join(SERVICE_RECORD));
+    record.is_ok_and(|text| place_line(dir).is_ok_and(|line| text.contains(&line)))
+}
+
 /// Opens the directory `dir`, first creating it and its parents if they are missing. If the process runs as root, each new
 /// directory gets the owner of its parent, so that the application's user can still access it.
 pub fn open(dir: &Path) -> io::Result<File> {

@@ -43,13 +43,18 @@ const CHECK: Duration = Duration::from_secs(10);
 /// Runs a node until a signal ends it, or until it fails.
 pub fn serve(options: &Serve) -> Result<i32> {
     sql::check(options)?;
-    let mut server = Server::new(&options.directory, &options.node)?;
     if options.node.service {
-        record::write(options.directory.as_ref());
+        record::check_unused(options.directory.as_ref())?;
     }
+    let mut server = Server::new(&options.directory, &options.node)?;
     let events = events::listen(Arc::clone(&server.service))?;
     let mut port = None;
-    let is_started = match server.start_with(|server| sql::bind(options, server).map(|it| port = it)) {
+    let mut start = |runs: &dyn Fn()| server.start_with(|server| sql::bind(options, server).map(|it| port = it), runs);
+    let started = match options.node.service {
+        true => record::around(options.directory.as_ref(), start),
+        false => start(&|| ()),
+    };
+    let is_started = match started {
         Err(failure) if server.forbids_restart(&failure) => {
             report_error(&failure.message);
             return Ok(NEEDS_OPERATOR);

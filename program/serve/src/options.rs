@@ -92,7 +92,7 @@ pub struct ServerOptions {
     /// Serve a status page, /metrics, /livez, /healthz, /readyz and /active by HTTP: a port, which listens on loopback only, or an address
     #[arg(long, value_name = "PORT", env = "DQLITEPY_HTTP", value_parser = listening_address)]
     pub http: Option<String>,
-    /// For service managers: wait until the host has its IP address, and exit with 78 if the address was changed or the cluster replaced. With serve, applications then never start this directory's node
+    /// For service managers: wait until the host has its IP address, and exit with 78 if the address was changed or the cluster replaced; only a lone node adopts a new address. With serve, applications then never start this directory's node
     #[arg(long, env = "DQLITEPY_SERVICE", value_parser = clap::builder::BoolishValueParser::new())]
     pub service: bool,
     #[command(flatten)]

@@ -76,11 +76,11 @@ impl<'a> Server<'a> {
 
     /// Starts the HTTP pages, the node and the backup. Returns false if a signal or a failure of the node came first.
     pub fn start(&mut self) -> Result<bool> {
-        self.start_with(|_| Ok(()))
+        self.start_with(|_| Ok(()), &|| ())
     }
 
-    /// Like `start`, and calls `listen` when the host has its address.
-    pub(super) fn start_with(&mut self, listen: impl FnOnce(&Self) -> Result<()>) -> Result<bool> {
+    /// Like `start`, and calls `listen` when the host has its address, and `runs` when the node has started in its directory.
+    pub(super) fn start_with(&mut self, listen: impl FnOnce(&Self) -> Result<()>, runs: &dyn Fn()) -> Result<bool> {
         manager::report(&self.service)?;
         if self.options.service {
             manager::await_address(self.options.bind.as_ref().unwrap_or(&self.address), &self.service);
@@ -144,8 +144,11 @@ impl<'a> Server<'a> {
             Some(advice) => Failure::with_cause(failure.cause, format!("{failure}. What to do: {advice}")),
             None => failure,
         };
-        let is_started = start(&self.node, &self.service, is_new).map_err(with_advice)?
-            && self.backup.start(&self.node, &is_stopping, self.patience, &waiting)?;
+        let is_running = start(&self.node, &self.service, is_new).map_err(with_advice)?;
+        if is_running {
+            runs();
+        }
+        let is_started = is_running && self.backup.start(&self.node, &is_stopping, self.patience, &waiting)?;
         self.service.edit_note(|note| note.holds_clients = false);
         self.service.add_note_source(self.backup.note_source());
         Ok(is_started)

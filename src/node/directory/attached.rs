@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use dqlitepy_common::directory::SERVICE_RECORD;
 use parking_lot::Mutex;
 
 use crate::client::{Attachment, ClusterId, Introduction, Local, Membership, ReadIndex};
@@ -18,7 +19,7 @@ use crate::net::{Address, Stream};
 use crate::node::directory::claims::Claims;
 use crate::node::directory::disk_probe::DiskProbe;
 use crate::node::directory::files::{self, Entry};
-use crate::node::directory::{holder, target, tls_settings};
+use crate::node::directory::{holder, original, target, tls_settings};
 use crate::tls::{self, Tls};
 use crate::wire::Compatibility;
 use crate::{limits, log};
@@ -38,6 +39,8 @@ pub(crate) struct AttachedNode {
 
 /// What the caller has set besides the directory.
 pub(crate) struct Wishes {
+    /// The address at which the caller would have run the node, if no service owned it.
+    pub(crate) address: Option<Address>,
     pub(crate) listed: Vec<Address>,
     /// Takes the place of the directory's certificate.
     pub(crate) tls: Option<Arc<Tls>>,
@@ -61,15 +64,52 @@ struct Stored {
 }
 
 impl Stored {
-    fn read(dir: &Path) -> Self {
+    /// Takes nothing from a directory that may be a copy.
+    fn read(dir: &Path, address: Option<&Address>) -> Self {
+        // The proof comes first, because a start may change the address.
+        let is_original = original::is_proven(dir);
+        let me = read_node(dir).and_then(|me| check_address(dir, me, address));
+        let me = me.and_then(|me| is_original.then_some(me).ok_or_else(|| may_be_copy(dir)));
+        let usable = me.is_ok().then_some(dir);
         Self {
-            me: read_node(dir),
-            members: files::load_cluster(dir),
-            membership: target::membership(dir),
-            certificate: tls_settings::files_for_client(dir),
+            me,
+            members: usable.map(files::load_cluster).unwrap_or_default(),
+            membership: usable.and_then(target::membership),
+            certificate: usable.and_then(tls_settings::files_for_client),
             read_at: Instant::now(),
         }
     }
+
+    fn knows_less_than(&self, other: &Self) -> bool {
+        (self.me.is_err() && other.me.is_ok()) || (self.membership.is_none() && other.membership.is_some())
+    }
+}
+
+fn check_address(dir: &Path, me: Entry, address: Option<&Address>) -> Result<Entry> {
+    let is_same = |given: &Address| match given.port() {
+        0 => Address::parse_peer(&me.address, "address").is_ok_and(|it| it.host() == given.host()),
+        _ => given.to_string() == me.address,
+    };
+    match address.filter(|it| !is_same(it)) {
+        None => Ok(me),
+        Some(given) => Err(Error::invalid(format!(
+            "a service owns the node in {}, and its address is {}, not {given}. What to do: leave address out. If the directory \
+             is a copy, restore a backup instead; only a lone node's copy can start, after you delete {SERVICE_RECORD} in it",
+            dir.display(),
+            me.address
+        ))),
+    }
+}
+
+fn may_be_copy(dir: &Path) -> Error {
+    Error::new(
+        Kind::NoLeader,
+        format!(
+            "the node in {} seems to be stopped or still starting, and the directory may be a copy, so this process does not use \
+             its cluster. What to do: start its service. To work on a copy of the data, restore a backup",
+            dir.display()
+        ),
+    )
 }
 
 /// Fails with `Kind::NoLeader` if waiting may help.
@@ -102,8 +142,8 @@ impl AttachedNode {
     pub(crate) fn new(dir: &Path, wishes: Wishes) -> Result<Arc<Self>> {
         let node = Arc::new(Self {
             dir: dir.to_owned(),
+            stored: Mutex::new(Stored::read(dir, wishes.address.as_ref())),
             wishes,
-            stored: Mutex::new(Stored::read(dir)),
             disk: DiskProbe::default(),
             first: OnceLock::new(),
             lacks_extensions: AtomicBool::new(false),
@@ -120,13 +160,18 @@ impl AttachedNode {
         !self.lacks_extensions.load(Ordering::Relaxed)
     }
 
-    /// The last known cluster stays in use while the directory is replaced or its disk hangs, so that calls reach the other members.
+    /// The last known cluster stays in use while the directory is replaced, its node is stopped or its disk hangs, so that calls
+    /// reach the other members.
     fn stored(&self) -> Stored {
         if self.stored.lock().read_at.elapsed() > FRESH {
             let dir = self.dir.clone();
-            let found = self.disk.within(limits::QUICK, move || Stored::read(&dir));
+            // Once attached, the process follows the node to a new address.
+            let address = self.wishes.address.clone().filter(|_| self.first.get().is_none());
+            let found = self
+                .disk
+                .within(limits::QUICK, move || Stored::read(&dir, address.as_ref()));
             let mut stored = self.stored.lock();
-            match found.filter(|it| it.membership.is_some() || stored.membership.is_none()) {
+            match found.filter(|it| !it.knows_less_than(&stored)) {
                 Some(found) => *stored = found,
                 None => stored.read_at = Instant::now(),
             }

@@ -14,6 +14,7 @@ pub(crate) mod holder;
 pub(super) mod inspect;
 pub(super) mod lock_watch;
 pub(super) mod node_id;
+mod original;
 pub(crate) mod reading;
 pub(super) mod rehearsal;
 pub(super) mod storage_settings;

@@ -1,0 +1,24 @@
+//! Tells a node's own directory from a copy of it. A copy has the same ids and members, so it would lead to the original cluster.
+
+use std::fs::File;
+use std::path::Path;
+
+use dqlitepy_common::directory::has_service_run_in;
+use dqlitepy_os::flock;
+
+use crate::node::directory::claims::Claims;
+use crate::node::directory::files;
+use crate::sys;
+
+/// Returns true if a node runs in this very directory, or a service has run there since the host's boot.
+pub(super) fn is_proven(dir: &Path) -> bool {
+    // A start that is going to fail holds the lock for moments too.
+    let is_starting = || File::open(dir).is_ok_and(|dir| Claims(dir).sees_loading());
+    has_service_run_in(dir) || (is_locked(dir) && !is_starting() && is_locked(dir))
+}
+
+/// Does not try the lock, which could make a start fail. `flock::holder` sees no other container, and `has_writer` needs leases.
+fn is_locked(dir: &Path) -> bool {
+    let lock = dir.join(files::LOCK);
+    File::open(&lock).is_ok_and(|file| sys::has_writer(&file)) || flock::holder(&lock).is_some()
+}
