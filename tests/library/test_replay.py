@@ -431,7 +431,7 @@ def test_a_restarted_node_continues_and_a_new_cluster_does_not(tmp_path, folder)
     with libdqlitepy.Node(address, tmp_path / folder) as node, closing(db):
         prepare(node)
         found = attempt(db.execute, "SELECT a FROM t")
-        assert found == [(1,)] if folder == "first" else "deleted or restored" in str(found)
+        assert found == [(1,)] if folder == "first" else "the wrong cluster" in str(found)
 
 
 def test_the_deadline_holds(scene):
