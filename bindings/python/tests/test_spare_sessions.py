@@ -249,7 +249,7 @@ def test_a_view_never_shows_the_counters_of_a_spare(connection, pool, counter, r
             tx.execute(view)
     with connection.transaction(), pytest.raises(db.DatabaseError, match="not authorized to use function"):
         pool.submit(connection.execute, view).result()
-    assert connection.execute(view).fetchall() == [(2,)]
+    assert connection.execute(view).fetchall() == [(2 if counter == "changes()" else 3,)]
 
 
 def bare_pair(connection):
