@@ -6,14 +6,16 @@ import random
 import sys
 import time
 from functools import cache
+from importlib import import_module
 from pathlib import Path
 
 TOP = Path(__file__).resolve().parents[1]
 sys.path += [str(TOP / "build/bench/python")]
 sys.path.insert(0, str(TOP / "tests"))
-from run import orm_requests  # noqa: E402
 from schemas import CUSTOMERS  # noqa: E402
 from sqlalchemy import Engine, create_engine  # noqa: E402
+
+orm_requests = import_module("run.orm_requests")  # a type checker would take benches/run.py for that package
 
 
 @cache

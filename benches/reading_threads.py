@@ -1,7 +1,7 @@
 """Compares the rate of two threads that read by key with that of one, from C, in a process that runs a node.
 
-Each thread has its own session. The numbers of threads take turns, and a cell is the median of their rounds in reads a second. The
-machine needs two idle processors. Fails if it misses the target.
+Each thread has its own session. The numbers of threads take turns, and a cell is the median of their rounds in reads a second.
+The machine needs two idle processors. Fails if it misses the target.
 
 It needs `make shell` and a C compiler.
 """
@@ -17,10 +17,9 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from urllib.parse import urlencode
 
+import libdqlitepy
 from cases.side import LIBRARY, TOP, free_port
 from targets import Figure, check, number, print_table
-
-import libdqlitepy
 
 ROWS = 20_000
 TARGET = 1.5

@@ -21,7 +21,8 @@ from .test_immediate_reads import READ, Queue, immediate_reads
 BY_KEY = "SELECT a FROM t WHERE id = ?"
 FILL = """
     CREATE TABLE t(id INTEGER PRIMARY KEY, a, padding);
-    WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s WHERE i < {rows}) INSERT INTO t SELECT i, {a}, zeroblob(900) FROM s
+    WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s WHERE i < {rows})
+    INSERT INTO t SELECT i, {a}, zeroblob(900) FROM s
 """
 
 

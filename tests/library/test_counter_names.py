@@ -2,9 +2,6 @@
 
 from contextlib import closing
 
-import libdqlitepy
-import pytest
-
 
 def test_a_table_named_like_a_counter_works_after_a_leader_change(steady):
     with closing(steady.connect()) as db:
@@ -16,5 +13,4 @@ def test_a_table_named_like_a_counter_works_after_a_leader_change(steady):
         assert db.execute("WITH total_changes(n) AS (SELECT count(*) FROM changes) SELECT n FROM total_changes").fetchall() == [
             (2,)
         ]
-        with pytest.raises(libdqlitepy.Error, match="total_changes"):
-            db.execute("SELECT total_changes( )")
+        assert db.execute("SELECT total_changes( )").fetchall() == [(2,)]

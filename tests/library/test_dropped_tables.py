@@ -124,7 +124,7 @@ def test_a_commit_whose_check_loses_the_connection_loses_the_transaction(leader,
     "ALTER TABLE p RENAME TO old; DROP TABLE IF EXISTS main.old",
 ])  # fmt: skip
 def test_without_the_pragma_a_drop_that_would_change_other_rows_fails(connection, script):
-    with pytest.raises(db.IntegrityError, match=r"4 rows.*foreign_keys = OFF.*foreign_keys = ON"):
+    with pytest.raises(db.IntegrityError, match=r"4 rows.*foreign_keys = OFF.*DELETE the table"):
         run(connection, script)
     assert connection.in_transaction == script.startswith("BEGIN")
     connection.commit()

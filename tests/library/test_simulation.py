@@ -69,8 +69,10 @@ def test_sessions_with_replay():
 
 def test_the_first_seeds_pass_and_reach_every_transition():
     counts = Counter()
-    # Few default runs are calm enough for the leadership to follow a writer. Another rare transition may need more seeds.
-    for runs, *options in [(25, "--availability"), *((1000, "--seed", chosen_seed(first)) for first in range(1, 5000, 1000))]:
+    # Few default runs are calm enough for the leadership to follow a writer, lose a shown entry twice, or meet a new page in a
+    # replay. Another rare transition may need more seeds.
+    special = [(25, "--availability"), (300, "--deliveries"), (100, "--replay")]
+    for runs, *options in [*special, *((1000, "--seed", chosen_seed(first)) for first in range(1, 5000, 1000))]:
         output = simulate(*options, "--seconds", 800, "--runs", runs)
         assert f"passed: {runs} runs" in output, output[-6000:]
         counts.update({name: int(count) for count, name in re.findall(r"^ *(\d+)  (.+)$", output, re.MULTILINE)})

@@ -3,6 +3,8 @@
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
+from pathlib import Path
+from typing import Any
 
 import libdqlitepy
 
@@ -12,7 +14,7 @@ from .storage import HELD_LOG, StoredNode, faulty_disk
 from .waiting import wait_until
 
 
-def check_repeats_after_lost_base(command, folder, cwd=None):
+def check_repeats_after_lost_base(command: list[str | Path], folder: Path, cwd: Path | None = None) -> None:
     """The program gets a URI, and calls its repeating transaction twice.
 
     Each attempt prints the number of rows of `t`, reads a line, and fails with that number. The program prints each call's error,
@@ -28,14 +30,14 @@ def check_repeats_after_lost_base(command, folder, cwd=None):
         base = stack.enter_context(wire.Wire(client.leader()).open("funds"))
         base.execute("CREATE TABLE t(x)")
         uri = f"file:funds?cluster={','.join(cluster.addresses)}&timeout_ms=120000"
-        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True, "bufsize": 1}
-        program = stack.enter_context(subprocess.Popen([*command, uri], cwd=cwd, **pipes))
+        pipes: dict[str, Any] = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True, "bufsize": 1}
+        program: Any = stack.enter_context(subprocess.Popen([*command, uri], cwd=cwd, **pipes))
         stack.callback(program.kill)
         stack.callback(held.unlink, missing_ok=True)
 
-        def go_on():
+        def go_on() -> str:
             program.stdin.write("\n")
-            return program.stdout.readline().strip()
+            return str(program.stdout.readline().strip())
 
         assert (program.stdout.readline(), go_on()) == ("0\n", "refused 0")
         held.touch()

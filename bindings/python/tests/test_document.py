@@ -10,6 +10,7 @@ PRINTED = """\
 2024-02-29 12:30:00+00:00
 UNIQUE constraint failed: person.id 1555
 0
+[(2,)]
 changed
 ('ADA',)
 ('BOB',)

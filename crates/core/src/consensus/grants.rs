@@ -3,7 +3,6 @@
 //! docs/internals/adr/0022 explains why no holder reads old data. `keeps` names each rule that this argument needs.
 
 use super::cluster::{Cluster, LogState, record, record_mut};
-use super::deliveries::Deliveries;
 use super::lease::Lease;
 use super::messages::{GRANT, Message, is_same_run};
 use super::promise::Promise;
@@ -125,11 +124,12 @@ impl Grants {
     }
 
     /// Returns the next grant and its receiver. A grant of no duration serves only the reads that began before its request.
+    /// `lacks_shown` takes a member and the number of its request.
     pub(super) fn next_grant(
         &mut self,
         cluster: &Cluster,
         lease: &Lease,
-        deliveries: &Deliveries,
+        lacks_shown: impl Fn(u64, u64) -> bool,
         promise: &mut Promise,
         log: &LogState,
         now: u64,
@@ -144,9 +144,8 @@ impl Grants {
         };
         let (request, length) = self.next_answerable(cluster, lease, log, longest)?;
         // Entries may have been shown since the request, and a read under the lease waits only for those that have arrived.
-        let known = deliveries.reported_by_run(request.from, request.number);
-        let lacks_shown = known.max(log.committed) < deliveries.shown() && keeps("lease_with_shown");
-        let length = if lacks_shown { 0 } else { length };
+        let is_behind = lacks_shown(request.from, request.number) && keeps("lease_with_shown");
+        let length = if is_behind { 0 } else { length };
         if length > 0 {
             let until = now + covering(length);
             let holder = record_mut(&mut self.holders, request.from)?;

@@ -150,8 +150,9 @@ impl Rules {
     /// Returns the next grant of a read lease, and its receiver.
     pub fn next_grant(&mut self, log: &LogState, now: u64) -> Option<(u64, Message)> {
         let (cluster, deliveries) = (&self.cluster, &self.deliveries);
+        let lacks_shown = |id, number| deliveries.reported_by_run(id, number).max(log.committed) < deliveries.shown();
         self.grants
-            .next_grant(cluster, &self.lease, deliveries, &mut self.promise, log, now)
+            .next_grant(cluster, &self.lease, lacks_shown, &mut self.promise, log, now)
     }
 
     /// Returns an arrival report if one is due. The log's last entry must be of the current term.

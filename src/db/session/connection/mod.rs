@@ -39,7 +39,7 @@ const OPEN_FOR_DETOURS: u64 = 16;
 /// The OPEN flag that lets BEGIN IMMEDIATE get the write lock before earlier commits are durable. [protocol 5.4]
 const OPEN_EARLY_LOCKS: u64 = 64;
 /// The OPEN flag that asks the leader to mark the results whose rowid is an earlier statement's, and to report the connection's
-/// state. [protocol 5.6, 5.19]
+/// state. [protocol 5.6] [protocol 5.19]
 const OPEN_MARKS_ROWIDS: u64 = 128;
 /// The maximum pause between OPEN requests while the node answers them with `NOT_LEADER`.
 const LONGEST_PAUSE: Duration = Duration::from_millis(100);
