@@ -128,6 +128,7 @@ fn main() {
         snapshot_compression: true,
         packed_log: 0,
         caller_threads: false,
+        early_locks: false,
         extensions: std::ptr::null(),
         readers_have_extensions: false,
         prepare: Some(if id == 1 { prepare } else { wait }),

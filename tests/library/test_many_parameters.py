@@ -8,7 +8,7 @@ import pytest
 from .replaying import proxied_node
 
 # Clears the flags of OPEN that follow the name.
-NO_RECEIPTS = {b"many.db\0\x82": b"many.db\0\0"}
+NO_RECEIPTS = {b"many.db\0\xc2": b"many.db\0\0"}
 MISREADS = NO_RECEIPTS | {b"?256 IS NOT NULL": b"?256 IS NULL"}
 
 

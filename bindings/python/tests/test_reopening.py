@@ -72,6 +72,7 @@ def test_repeated_opens_share_a_connection_of_the_node(keys):
     for _ in range(20):
         with closing(db.open("app.db", **keys)) as connection:
             opened += connects(connection)
+            connection.execute("PRAGMA query_only")  # the process may have answered that read without the node
             seen |= sessions(keys)
     assert opened < 10  # a stalled machine may let some expire
     assert len(seen) >= 20  # so that an operator cannot end the next user by an old id

@@ -104,7 +104,8 @@ def test_a_poll_covers_the_reported_commits(reader, writer):
         writer.execute("UPDATE t SET n = ?", [n])
         assert next(sentinel) == [(n,)]
 
-    assert watcher.poll() == [(10,)]
+    # The first run of the sentinel could see a commit that has not been reported yet.
+    assert watcher.poll() == next(sentinel) == [(10,)]
     commit(1)
     assert [watcher.poll(), watcher.poll()] == [[(1,)], None]
     assert [poll_in_c(in_c), poll_in_c(in_c)] == [db.errors.OK, db.errors.TIMEOUT]
