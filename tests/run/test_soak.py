@@ -78,5 +78,7 @@ reader.execute("SELECT a FROM t").fetchall()
 
 
 def test_the_log_explains_a_failed_read(host):
-    done = host.once("--memory-limit-mb", "16", program=(sys.executable, "-c", OLD_READER), check=False)
+    # In file mode the read succeeds if a checkpoint has stored the old pages in time.
+    options = "--storage", "memory", "--memory-limit-mb", "24"
+    done = host.once(*options, program=(sys.executable, "-c", OLD_READER), check=False)
     assert "disk I/O error" in done.stderr and "app.db: database app.db_" in done.stderr, done.stderr
