@@ -17,9 +17,11 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from urllib.parse import urlencode
 
-import libdqlitepy
 from cases.side import LIBRARY, TOP, free_port
 from targets import Figure, check, number, print_table
+
+sys.path.insert(0, str(TOP / "bindings/python"))
+import libdqlitepy  # noqa: E402
 
 ROWS = 20_000
 TARGET = 1.5

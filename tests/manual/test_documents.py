@@ -33,7 +33,8 @@ def samples(document, language):
 
 
 def having(language):
-    found = [document for document in DOCUMENTS if samples(document, language)]
+    # The job queue of service.md needs a running service, which tests/program/test_job_queue.py provides.
+    found = [document for document in DOCUMENTS if samples(document, language) and document.name != "service.md"]
     return pytest.mark.parametrize("document", found, ids=lambda document: document.name)
 
 

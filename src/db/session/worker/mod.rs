@@ -29,7 +29,7 @@ use crate::monitoring::attempts::{self, Recipient};
 use crate::statements::admission::LARGEST_ROW;
 use crate::statements::hash;
 use crate::wire::{Params, Request};
-use credits::Outcome;
+use credits::{Extras, Outcome};
 use pool::Lent;
 use view::{Freshness, Node, View};
 
@@ -205,7 +205,12 @@ pub(super) fn try_read(
         _ => Outcome::Failed,
     };
     let is_in_process = connection.conn().is_ok_and(|conn| conn.is_in_process());
-    seat.credits.settle(account, extras.cost(is_in_process), outcome);
+    // An answer beside pending entries has saved the wait for their commit, which takes longer than its requests.
+    let cost = match answer.is_some() && basis.has_pending() {
+        true => Extras { requests: 0, ..extras }.cost(false),
+        false => extras.cost(is_in_process),
+    };
+    seat.credits.settle(account, cost, outcome);
     lent.parsed = extras.parsed;
     let Some(answer) = answer else {
         // The database may have left the pool.

@@ -52,6 +52,10 @@ pub(super) struct Basis {
 }
 
 impl Basis {
+    pub(super) fn has_pending(self) -> bool {
+        self.pending.is_some()
+    }
+
     /// Returns None without a lease, or if a pending entry touches every page.
     fn beside_pending(memory: &dyn SharedMemory, database: &str, patience: Duration) -> Option<Self> {
         let pending = memory.pending(DatabaseKey::of(database.as_bytes()), patience)?;
