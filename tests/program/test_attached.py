@@ -131,9 +131,9 @@ def test_a_setting_without_effect_is_refused(keys, message):
     assert os.listdir() == []
 
 
-def copy_of(member, name="copy"):
+def copy_of(member, name="copy", **options):
     """Files may vanish meanwhile, so this leaves out the log and drafts."""
-    return shutil.copytree(member.dir, name, ignore=shutil.ignore_patterns("open-*", "*.new"))
+    return shutil.copytree(member.dir, name, ignore=shutil.ignore_patterns("open-*", "*.new"), **options)
 
 
 def refuses(origin, directory, message="NoLeaderError.*may be a copy", **keys):
@@ -152,6 +152,10 @@ def test_a_copy_of_a_directory_does_not_lead_to_the_original(origin, tmp_path, c
         refuses(origin, copy)
         refuses(origin, unowned)
         refuses(origin, copy, address=member.address)
+        linked = copy_of(member, "linked", copy_function=os.link)
+        refuses(origin, linked)
+        assert attach(origin, member.dir)(COUNT) == 0
+        shutil.rmtree(linked)
         for directory in (copy, member.dir):
             refuses(origin, directory, f"ProgrammingError.*its address is {member.address}, not", address=free_address())
         # A failed start must not make the copy pass for the original.

@@ -1,6 +1,7 @@
 //! Tells a node's own directory from a copy of it. A copy has the same ids and members, so it would lead to the original cluster.
 
 use std::fs::File;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use dqlitepy_common::directory::has_service_run_in;
@@ -20,5 +21,7 @@ pub(super) fn is_proven(dir: &Path) -> bool {
 /// Does not try the lock, which could make a start fail. `flock::holder` sees no other container, and `has_writer` needs leases.
 fn is_locked(dir: &Path) -> bool {
     let lock = dir.join(files::LOCK);
-    File::open(&lock).is_ok_and(|file| sys::has_writer(&file)) || flock::holder(&lock).is_some()
+    // A copy of hard links shares the file, so its lock does not tell in which directory the node runs.
+    let is_own = lock.metadata().is_ok_and(|it| it.nlink() == 1);
+    is_own && (File::open(&lock).is_ok_and(|file| sys::has_writer(&file)) || flock::holder(&lock).is_some())
 }
