@@ -14,6 +14,7 @@ SEED, STEPS = map(int, os.environ.get("DQLITEPY_TEST_BOTH_WAYS", f"{chosen_seed(
 ANSWERED_HERE = ("rows", "expressions", "functions", "groups", "views", "Blocking", "Raw", "Queued", "child")
 
 
+@pytest.mark.every_case
 @pytest.mark.parametrize(
     ("offset", "members", "role", "storage", "place"),
     [
