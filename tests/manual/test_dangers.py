@@ -1,4 +1,4 @@
-"""The page of dangers names each expected failure, and backs each bold warning of the manual."""
+"""The pages of dangers and known faults name each expected failure, and the former backs each bold warning of the manual."""
 
 import ast
 import re
@@ -7,6 +7,7 @@ from support import ROOT
 
 DANGERS = ROOT / "docs/reference/dangers.md"
 PAGE = DANGERS.read_text()
+FAULTS = (ROOT / "docs/internals/known-faults.md").read_text()
 MARK = re.compile(r"\b(xfail|expectedFailure)\b")
 
 
@@ -25,7 +26,7 @@ def test_each_form_of_an_expected_failure_is_found():
 def test_the_entries_name_exactly_the_expected_failures():
     modules = [module for folder in ("tests", "bindings/python/tests", "benches") for module in (ROOT / folder).rglob("*.py")]
     found = {(name, str(it.relative_to(ROOT))) for it in modules for name in expected_failures(it.read_text())}
-    assert found == set(re.findall(r"^  Test: `(\w+)` in `(.+)`", PAGE, re.MULTILINE))
+    assert found == set(re.findall(r"^  Test: `(\w+)` in `(.+)`", PAGE + FAULTS, re.MULTILINE))
 
 
 def bold_passages(page):

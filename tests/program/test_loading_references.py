@@ -318,7 +318,7 @@ def test_an_export_that_tells_null_from_empty_text_keeps_both(db):
     assert stored.split() == ["|".join(row) for row in rows]
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="docs/reference/dangers.md")
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="docs/internals/known-faults.md")
 def test_a_refused_row_spares_rows_that_refer_to_each_other(db):
     write_tree([1, 0, 9999], "x")
     run(*db, WIDE_TREE, ".import --csv t.csv t")

@@ -111,7 +111,7 @@ def test_a_directory_that_leaves_the_folder_takes_its_data_along(shared, tmp_pat
     assert plain_rows(tmp_path / "archive/a.db") == ["1"] and not (shared.folder / "tenant").exists()
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="docs/reference/dangers.md")
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="docs/internals/known-faults.md")
 def test_a_directory_may_be_named_like_an_original(shared):
     shared.attach("mkdir", "photos")
     shared.sql("photos/a.db", CREATE.format(1))
