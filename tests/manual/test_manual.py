@@ -49,6 +49,19 @@ def test_the_links_in_messages_and_comments_lead_somewhere(tmp_path):
     assert runpy.run_path(str(ROOT / "scripts/links"))["dead_links"](page) == []
 
 
+def test_the_check_of_links_finds_missing_files_in_comments(tmp_path):
+    sources = {
+        "a.c": '/*\n * See src/db/gone.rs, here.rs and stdio.h.\n */\nchar *name = "text.rs";\n',
+        "b.rs": "//! Serves `gone.c`.\n",
+        "c.py": '"""See gone.md."""\n# Or gone.py.\n',
+    }
+    faults, found = runpy.run_path(str(ROOT / "scripts/links"))["faults"], []
+    for name, text in sources.items():
+        (tmp_path / name).write_text(text)
+        found += [fault.split()[-1] for fault in faults(tmp_path / name, ["/src/here.rs"])]
+    assert found == ["src/db/gone.rs", "gone.c", "gone.md", "gone.py"]
+
+
 def test_the_messages_of_the_troubleshooting_page_exist():
     source = product_source()
     page = (DOCS / "operating/troubleshooting.md").read_text()
