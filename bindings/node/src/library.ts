@@ -1,12 +1,11 @@
 // Calls the C library. Whatever can wait runs on its queue, whose descriptor wakes the event loop.
 
 import { performance } from "node:perf_hooks";
-import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
 import { isMainThread } from "node:worker_threads";
-import koffi from "koffi";
 import { DatabaseError } from "./errors.js";
 import type { Request } from "./format.js";
+import { canWatchDescriptors, koffi, library } from "./native.js";
 
 export const [RUN, WHOLE, BEGIN, BEGIN_DEFERRED, BEGIN_READ_ONLY, COMMIT, ROLLBACK] = [0, 1, 2, 3, 4, 5, 6];
 export const [NO_ROWS, SCRIPT, SHARED] = [16, 64, 128];
@@ -20,7 +19,6 @@ const COMPLETIONS = 64;
 const SLICE_MS = 2;
 const ROOM_SIZE = 64 * 1024;
 
-const library = koffi.load(fileURLToPath(new URL("../libdqlitepy.so.0", import.meta.url)));
 const declare = (declaration: string) => library.func(declaration.replaceAll("handle", "uint64_t"));
 const C = {
   queueOpen: declare("int dqlitepy_queue_open(uint64_t capacity, _Out_ handle *queue)"),
@@ -145,7 +143,7 @@ function collect(): void {
   if (pending.size === 0) poller.unref();
 }
 
-/** Polls the queue in a worker thread. koffi aborts the process if a descriptor wakes a worker during its termination. */
+/** Polls the queue in Bun and in worker threads. koffi aborts the process if a descriptor wakes a terminating worker. */
 function timer(): { ref(): void; unref(): void } {
   let interval: NodeJS.Timeout | undefined;
   return {
@@ -156,7 +154,8 @@ function timer(): { ref(): void; unref(): void } {
   };
 }
 
-const poller = isMainThread ? koffi.node.poll(output(C.queueFd, queue), { readable: true }, collect) : timer();
+const poller =
+  isMainThread && canWatchDescriptors ? koffi.node.poll(output(C.queueFd, queue), { readable: true }, collect) : timer();
 poller.unref();
 
 const reactions = new WeakMap<AbortSignal, Set<() => void>>();
