@@ -1499,7 +1499,7 @@ int dqlitepy_session_set_foreign_keys(dqlitepy_handle session,
  * transaction is known not to be committed, the session runs it again on the next leader. If every result is the same, the call
  * continues. Otherwise it returns DQLITEPY_TRANSACTION_LOST. The session also avoids SQLITE_BUSY_SNAPSHOT if the
  * transaction's reads are unchanged. A transaction that had the write lock continues only if nobody has committed since.
- * See docs/using/replay.md.
+ * See docs/concepts/failover.md.
  *
  * @param session a session without an open transaction
  * @param max_bytes the limit of the record, such as DQLITEPY_REPLAY_LIMIT; a larger transaction is not replayed. 0 switches
@@ -2210,7 +2210,7 @@ int dqlitepy_session_set_lease(dqlitepy_handle session,
 /* ======== Applications - watched queries ======== */
 
 /**
- * Creates a watcher, which gives the rows of a query at once, and again whenever they differ. See docs/using/reads.md.
+ * Creates a watcher, which gives the rows of a query at once, and again whenever they differ. See docs/using/changes.md.
  *
  * A watcher misses no lasting change, also across failovers and restores, but may skip states in between. It never goes back in
  * time. The order of the rows counts. The query runs on sessions that the process's watchers share, so it sees neither the
@@ -2336,7 +2336,7 @@ int dqlitepy_watcher_close(dqlitepy_handle watcher);
  * Prepares a session for its next user: rolls back, and discards temporary objects, attached databases, the settings of PRAGMAs,
  * and the values of last_insert_rowid(), changes() and total_changes().
  *
- * Statement handles and the settings made by functions of this header stay. See docs/using/pools.md.
+ * Statement handles and the settings made by functions of this header stay. See docs/using/bindings.md.
  *
  * @param session the session
  * @note Blocks only to roll back a transaction, and while another thread uses the session.
@@ -3855,7 +3855,7 @@ int dqlitepy_node_set_storage(dqlitepy_handle handle,
                               int mode);
 
 /**
- * Lets several processes of a host, such as the workers of a web server, use one node. See docs/using/workers.md.
+ * Lets several processes of a host, such as the workers of a web server, use one node. See docs/using/reads.md.
  *
  * Each process creates and starts a handle with the same address, directory and settings. The first one runs the node, and the
  * others connect to it. When that process ends or stops its handle, another one restarts the node. Sessions continue as after a

@@ -1,6 +1,6 @@
 // A member of a cluster in Java 17, with JNA:   java -cp jna.jar Notes.java 'file:notes.db?dir=data&address=127.0.0.1:9001'
 // It stores the words of each input line in one transaction. The line "list" prints all of them.
-// To use JDBC instead, see docs/using/recipes.md#java.
+// To use JDBC instead, see docs/using/extension.md#java.
 import static java.nio.charset.StandardCharsets.UTF_8;
 
 import com.sun.jna.*;

@@ -414,7 +414,7 @@ pub extern "C" fn dqlitepy_node_set_storage(handle: dqlitepy_handle, mode: c_int
     })
 }
 
-/// Lets several processes of a host, such as the workers of a web server, use one node. See docs/using/workers.md.
+/// Lets several processes of a host, such as the workers of a web server, use one node. See docs/using/reads.md.
 ///
 /// Each process creates and starts a handle with the same address, directory and settings. The first one runs the node, and the
 /// others connect to it. When that process ends or stops its handle, another one restarts the node. Sessions continue as after a

@@ -43,7 +43,7 @@ pub struct dqlitepy_changes {
 /// Prepares a session for its next user: rolls back, and discards temporary objects, attached databases, the settings of PRAGMAs,
 /// and the values of last_insert_rowid(), changes() and total_changes().
 ///
-/// Statement handles and the settings made by functions of this header stay. See docs/using/pools.md.
+/// Statement handles and the settings made by functions of this header stay. See docs/using/bindings.md.
 ///
 /// @param session the session
 /// @note Blocks only to roll back a transaction, and while another thread uses the session.

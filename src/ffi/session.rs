@@ -582,7 +582,7 @@ pub extern "C" fn dqlitepy_session_set_foreign_keys(session: dqlitepy_handle, mo
 /// transaction is known not to be committed, the session runs it again on the next leader. If every result is the same, the call
 /// continues. Otherwise it returns DQLITEPY_TRANSACTION_LOST. The session also avoids SQLITE_BUSY_SNAPSHOT if the
 /// transaction's reads are unchanged. A transaction that had the write lock continues only if nobody has committed since.
-/// See docs/using/replay.md.
+/// See docs/concepts/failover.md.
 ///
 /// @param session a session without an open transaction
 /// @param max_bytes the limit of the record, such as DQLITEPY_REPLAY_LIMIT; a larger transaction is not replayed. 0 switches

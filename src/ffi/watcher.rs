@@ -10,7 +10,7 @@ use crate::ffi::{args, dqlitepy_handle, dqlitepy_value, object, rows_handle};
 use crate::handle;
 use crate::queue::Queue;
 
-/// Creates a watcher, which gives the rows of a query at once, and again whenever they differ. See docs/using/reads.md.
+/// Creates a watcher, which gives the rows of a query at once, and again whenever they differ. See docs/using/changes.md.
 ///
 /// A watcher misses no lasting change, also across failovers and restores, but may skip states in between. It never goes back in
 /// time. The order of the rows counts. The query runs on sessions that the process's watchers share, so it sees neither the

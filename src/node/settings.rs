@@ -153,7 +153,7 @@ pub(crate) static ALL: &[Setting] = &[
     // the leader promotes the node with the lowest weight. Default: 0
     parsed("weight", |it, to| to.number().map(|weight| it.options.weight = weight))
         .value(|it| text(it.options.weight)).reloadable(15, "weight"),
-    // whether this node [leads whenever it can](../using/networks.md). Default: `no`
+    // whether this node [leads whenever it can](../using/reads.md#distant-hosts). Default: `no`
     switch("preferred_leader", |it, on| it.options.leader_priority = if on { Preferred } else { Normal })
         .value(|it| text(it.options.leader_priority as u8)).reloadable(16, "leader priority"),
     // whether the leader stays when another host does the writing. Default: `no`
@@ -193,7 +193,7 @@ pub(crate) static ALL: &[Setting] = &[
     // a text in the node's status. Default: none
     parsed("note", |it, to| note(to).map(|note| *it.options.note.lock() = note))
         .value(|it| text(it.options.note.lock())),
-    // whether the host's processes [share the node](../using/workers.md). Default: `yes`, except with port 0
+    // whether the host's processes [share the node](../using/reads.md#several-workers). Default: `yes`, except with port 0
     argument("shared", "dqlitepy_node_set_shared").scope(Scope::Open), // Reload: no
 ];
 

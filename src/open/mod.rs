@@ -32,7 +32,7 @@ const SESSION_KEYS: [&str; 3] = [
     "pipelined_commits",
     // only in `open`: the most bytes that replay records for a transaction. Default: 1048576
     "replay_limit",
-    // only in `open`: whether transactions [outlive their leader](../using/replay.md). Default: `yes`
+    // only in `open`: whether transactions [outlive their leader](../concepts/failover.md#replay). Default: `yes`
     "replay",
 ];
 

@@ -1,4 +1,4 @@
-"""Open reads of other processes, when the process that runs the node exits (docs/using/workers.md)."""
+"""Open reads of other processes, when the process that runs the node exits (docs/using/reads.md)."""
 
 import sqlite3
 from concurrent.futures import ThreadPoolExecutor

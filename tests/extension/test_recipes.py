@@ -1,4 +1,4 @@
-"""Each recipe of docs/using/recipes.md runs as it is written there, and its row reaches the replicated database."""
+"""Each recipe of docs/using/extension.md runs as it is written there, and its row reaches the replicated database."""
 
 import os
 import re
@@ -19,7 +19,8 @@ from .hosts import marker
 
 TOOLS = ROOT / "build/recipes"
 LIBRARY = Path(os.environ["DQLITEPY_LIBRARY"]).resolve()
-SECTIONS = re.split(r"^## (.*)\n", (ROOT / "docs/using/recipes.md").read_text(), flags=re.MULTILINE)[1:]
+CHAPTER = (ROOT / "docs/using/extension.md").read_text().partition("\n## Load it in your language\n")[2]
+SECTIONS = re.split(r"^### (.*)\n", CHAPTER, flags=re.MULTILINE)[1:]
 RECIPES = {
     title: code
     for title, text in zip(SECTIONS[::2], SECTIONS[1::2], strict=True)
@@ -147,7 +148,7 @@ def select(addresses, database, sql):
 
 def test_each_code_block_is_run():
     assert RECIPES.keys() == BUILDERS.keys()
-    assert (ROOT / "docs/using/recipes.md").read_text().count("```") == 2 * len([FIND_LIBRARY, *RECIPES])
+    assert CHAPTER.count("```") == 2 * len([FIND_LIBRARY, *RECIPES])
 
 
 @pytest.mark.parametrize("title", BUILDERS)

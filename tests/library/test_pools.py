@@ -1,4 +1,4 @@
-"""Resets, saved states and the call that runs any statement (docs/using/pools.md)."""
+"""Resets, saved states and the call that runs any statement (docs/using/bindings.md)."""
 
 import asyncio
 import ctypes

@@ -1,4 +1,4 @@
-"""With replay, a transaction survives its leader if all its results stay the same (docs/using/replay.md)."""
+"""With replay, a transaction survives its leader if all its results stay the same (docs/concepts/failover.md)."""
 
 import ctypes
 import json

@@ -259,7 +259,7 @@ def test_s3_failures_differ_from_an_empty_store(node: Cluster, bucket: Bucket, m
 
 
 def test_the_recipe_in_the_manual_undoes_a_delete(node: Cluster, folder: Folder) -> None:
-    manual = (ROOT / "docs/operating/backup.md").read_text()
+    manual = (ROOT / "docs/operating/undo.md").read_text()
     recipe = manual.split("## Undo a DELETE of ten minutes ago")[1].split("\n## ")[0]
     with Follower(node, folder):
         before = write_and_wait(

@@ -94,7 +94,7 @@ def test_an_unknown_variable_is_named_with_the_nearest_one():
 
 
 def test_the_variables_of_the_manual_and_of_kubernetes_are_known():
-    pages = ["reference/environment.md", "internals/testing.md", "operating/backup-stores.md"]
+    pages = ["reference/environment.md", "internals/testing.md", "operating/backup.md"]
     texts = [(ROOT / "docs" / page).read_text() for page in pages]
     names = re.findall(r"\bDQLITEPY?_\w*[A-Z]\b", "".join(texts)) + ["DQLITE_SOURCE", "DQLITEPY_SERVICE_HOST", "DQLITEPY_PORT"]
     of_buckets = re.findall(r"\b(?:AWS|GOOGLE|AZURE)_\w+", texts[2] + run("help", "backup").stdout)

@@ -1,4 +1,4 @@
-"""Each kind of program that docs/using/mount.md lists for `run` reaches the replicated database, and others are not disturbed."""
+"""Each kind of program that docs/using/run.md lists for `run` reaches the replicated database, and others are not disturbed."""
 
 import sys
 from pathlib import Path

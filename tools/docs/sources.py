@@ -82,18 +82,20 @@ def main(program: str, folder: Path) -> None:
     pages["index.md"] += directive("toctree", "", f":hidden:\n\n{page_of(INDEX)}") + navigation(INDEX)
     pages[page_of(BOOK)] += navigation(BOOK)
     references = {
-        "docs/reference/c-api": c_reference.pages(header),
-        "docs/reference/python-api": python_reference.pages(),
-        "docs/reference/commands": command_reference.pages(program),
+        "docs/reference/c-api": ("C reference", c_reference.pages(header)),
+        "docs/reference/python-api": ("Python reference", python_reference.pages()),
+        "docs/reference/commands": ("Command reference", command_reference.pages(program)),
     }
-    for parent, reference in references.items():
+    parents = [f"/{parent}.md" for parent in references]
+    pages["docs/reference/api.md"] += directive("toctree", "", "\n".join([":maxdepth: 1", "", *parents]))
+    for parent, (heading, reference) in references.items():
         entries = []
         for title, text in reference.items():
             label = title.partition(":")[0]
             page = f"{parent}/{re.sub('[^a-z]+', '-', label.lower())}.md"
             pages[page] = f"# {title}\n\n{text}"
             entries.append(f"{label} </{page}>")
-        pages[f"{parent}.md"] += directive("toctree", "", "\n".join([":maxdepth: 1", "", *entries]))
+        pages[f"{parent}.md"] = f"# {heading}\n\n" + directive("toctree", "", "\n".join([":maxdepth: 1", "", *entries]))
     c_names = c_reference.names(header)
     for page, text in pages.items():
         with_parent(folder / page).write_text(with_c_links(text, c_names))

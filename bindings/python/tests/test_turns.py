@@ -563,7 +563,7 @@ def test_a_generator_with_an_exit_stack_is_collected_in_another_block(connection
 def test_more_requests_than_fastapi_has_threads(connection, other, place):
     import fastapi  # noqa: PLC0415 (not every environment has it)
 
-    manual, recipe = (ROOT / "docs/using/shared-connections.md").read_text(), {"db": connection}
+    manual, recipe = (ROOT / "docs/using/python.md").read_text(), {"db": connection}
     exec(re.search(r"```py\w*\n(import asyncio\s+from fastapi.*?)```", manual, re.DOTALL)[1], recipe)
 
     async def main():

@@ -1,4 +1,4 @@
-"""Reads of the other workers, when the one that runs the host's node ends (docs/using/workers.md)."""
+"""Reads of the other workers, when the one that runs the host's node ends (docs/using/reads.md)."""
 
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress

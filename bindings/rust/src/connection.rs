@@ -210,7 +210,7 @@ impl Connection {
         check(unsafe { ffi::dqlitepy_session_set_foreign_keys(self.session, mode as i32) })
     }
 
-    /// Lets transactions with up to `limit` bytes of SQL and values survive a lost leader (docs/using/replay.md). [`REPLAY_LIMIT`]
+    /// Lets transactions with up to `limit` bytes of SQL and values survive a lost leader (docs/concepts/failover.md). [`REPLAY_LIMIT`]
     /// is the usual limit, and `None` switches replay off. Fails inside a transaction.
     pub fn set_replay(&self, limit: Option<u64>) -> Result<()> {
         // SAFETY: the function takes any numbers.

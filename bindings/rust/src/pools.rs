@@ -1,4 +1,4 @@
-//! Offers what connection pools and servers need to run other programs' SQL (docs/using/pools.md).
+//! Offers what connection pools and servers need to run other programs' SQL (docs/using/bindings.md).
 
 use crate::call::{c_string, check, output, size, text_output};
 use crate::connection::Connection;

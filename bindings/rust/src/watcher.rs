@@ -1,4 +1,4 @@
-//! Gives the rows of a query at once, and again whenever they differ (docs/using/reads.md).
+//! Gives the rows of a query at once, and again whenever they differ (docs/using/changes.md).
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

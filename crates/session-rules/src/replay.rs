@@ -1,4 +1,4 @@
-//! Records a transaction, and decides whether it may run again after a lost leader or a conflict (docs/using/replay.md).
+//! Records a transaction, and decides whether it may run again after a lost leader or a conflict (docs/concepts/failover.md).
 //!
 //! A replay is a new transaction with the same statements. If all its results equal those that the caller has received, the caller
 //! cannot tell the two apart. So the cluster needs no knowledge of replays to keep transactions serializable.

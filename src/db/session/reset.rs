@@ -1,4 +1,4 @@
-//! Resets a session for its next user, and moves its state to another session (docs/using/pools.md).
+//! Resets a session for its next user, and moves its state to another session (docs/using/bindings.md).
 //!
 //! Only the node knows everything that SQL has left on a connection. So the session forgets its own records, and lets its next
 //! request ask the node for a reset.

@@ -1,4 +1,4 @@
-//! Connects a handle with the setting `shared` to its node, in whichever process that runs (docs/using/workers.md).
+//! Connects a handle with the setting `shared` to its node, in whichever process that runs (docs/using/reads.md).
 
 use std::fs::File;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-"""Iterators that give the rows of a query at once, and again whenever they differ (docs/using/reads.md)."""
+"""Iterators that give the rows of a query at once, and again whenever they differ (docs/using/changes.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-//! Continues a transaction on another connection (docs/using/replay.md).
+//! Continues a transaction on another connection (docs/concepts/failover.md).
 //!
 //! `recording` stores the session's calls, `recovery` runs them again, and `survey` asks a leader about itself and the database.
 //! This file has the setting and the state.
@@ -27,7 +27,7 @@ const VARIABLE: &str = "DQLITEPY_REPLAY";
 const LEAST_IN_VARIABLE: u64 = 1024;
 
 pub(super) const ADVICE: &str =
-    "with replay (replay=True, DQLITEPY_REPLAY=yes) transactions survive a lost leader: docs/using/replay.md";
+    "with replay (replay=True, DQLITEPY_REPLAY=yes) transactions survive a lost leader: docs/concepts/failover.md";
 
 /// Returns true while the lease that fences a session is held.
 pub(crate) type LeaseCheck = Box<dyn Fn() -> bool + Send>;
