@@ -188,7 +188,7 @@ def test_each_cluster_that_was_not_carried_over_is_listed(node: Cluster, folder:
 
 
 def test_the_lifecycle_rules_match_only_heartbeats_and_leases(node: Cluster, folder: Folder) -> None:
-    [text] = re.findall(r"```json\n(.*?)```", (ROOT / "docs/operating/backup.md").read_text(), re.S)
+    [text] = re.findall(r"```json\n(.*?)```", (ROOT / "docs/reference/backup-rules.md").read_text(), re.S)
     rules = json.loads(text)["Rules"]
     assert all(set(rule) == {"Status", "Filter", "NoncurrentVersionExpiration"} for rule in rules)
     filters = [rule["Filter"].get("And", rule["Filter"]) for rule in rules]
