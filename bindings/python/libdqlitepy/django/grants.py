@@ -1,6 +1,6 @@
 """Infers which work belongs to the block of a lease, also after its end.
 
-Django chooses its connections itself, so it needs this inference, which can err (docs/using/leases.md).
+Django chooses its connections itself, so it needs this inference, which can err (docs/reference/python-rules.md).
 
 A context variable lists the grants under which the running code began. Tasks inherit it. The end of a block removes its grant
 only from the block's own context, so the block's tasks keep the grant, and the code after the block does not. A thread may

@@ -1,6 +1,6 @@
 //! Turns the facts into a verdict. The first row that applies decides.
 //!
-//! docs/operating/clusters.md shows this table to operators, and docs/internals/adr/0016 gives the reasons and the exceptions.
+//! docs/reference/cluster-rules.md shows this table to operators, and docs/internals/adr/0016 gives the reasons and the exceptions.
 
 use std::time::Duration;
 
