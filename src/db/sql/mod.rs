@@ -9,6 +9,8 @@ pub(super) mod order;
 mod pragma;
 pub(super) mod value;
 
+use std::collections::HashSet;
+
 use dqlitepy_common::sql::{Class, Token, Tokens, content};
 use dqlitepy_session_rules::failure::Classified;
 use memchr::{memchr2, memchr3};
@@ -319,7 +321,7 @@ const NOTHING: Statement<'static> = Statement {
 /// Indexes follow SQLite's rules. A bare `?` takes the index after the largest one so far. `?7` has index 7. A name takes the
 /// next index at its first use and keeps it afterwards.
 pub(super) fn parameters(sql: &str) -> Vec<Option<String>> {
-    let mut names: Vec<Option<String>> = Vec::new();
+    let (mut names, mut known) = (Vec::new(), HashSet::new());
     for token in Tokens::new(sql).filter(|token| token.class == Class::Variable) {
         match token.text.as_bytes() {
             b"?" => names.push(None),
@@ -327,12 +329,7 @@ pub(super) fn parameters(sql: &str) -> Vec<Option<String>> {
                 let number = token.text[1..].parse().unwrap_or(0).min(limits::PARAMETERS);
                 names.resize(names.len().max(number), None);
             }
-            [b':' | b'@' | b'$', _, ..] => {
-                let known = names.iter().flatten().any(|known| known == token.text);
-                if !known {
-                    names.push(Some(token.text.to_owned()));
-                }
-            }
+            [b':' | b'@' | b'$', _, ..] if known.insert(token.text) => names.push(Some(token.text.to_owned())),
             _ => {}
         }
     }

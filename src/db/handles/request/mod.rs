@@ -190,7 +190,7 @@ impl SharedSession {
         is_inside: bool,
         all: &mut Vec<BoundStatement>,
     ) -> Result<()> {
-        let (mut supply, mut found) = (Supply::new(&entry.values), statements(entry.sql).peekable());
+        let (mut supply, mut found) = (Supply::new(&entry.values)?, statements(entry.sql).peekable());
         let start = all.len();
         while let Some(statement) = found.next() {
             let is_only = all.len() == start && found.peek().is_none();

@@ -12,13 +12,21 @@ pub(super) type Given<'a> = (Option<&'a str>, Value<'a>);
 
 pub(super) struct Supply<'a> {
     all: &'a [Given<'a>],
+    /// The names in `all` with their positions, sorted.
+    names: Vec<(&'a str, usize)>,
     /// The tail of `all` in which the search for the next unnamed value continues.
     rest: &'a [Given<'a>],
 }
 
 impl<'a> Supply<'a> {
-    pub(super) fn new(all: &'a [Given<'a>]) -> Self {
-        Self { all, rest: all }
+    pub(super) fn new(all: &'a [Given<'a>]) -> Result<Self> {
+        let named = all
+            .iter()
+            .enumerate()
+            .filter_map(|(at, (name, _))| name.map(|it| Ok((it, at))));
+        let mut names = memory::collect(named, "names")?;
+        names.sort_unstable();
+        Ok(Self { all, names, rest: all })
     }
 
     /// Each parameter gets the value with its name, or else the next one without a name. `is_only` says that the text has no
@@ -27,7 +35,7 @@ impl<'a> Supply<'a> {
         if self.all.is_empty() {
             return check_no_parameters(statement.text).map(|()| Vec::new());
         }
-        if is_only && !statement.controls_transaction() && self.all.iter().all(|(name, _)| name.is_none()) {
+        if is_only && !statement.controls_transaction() && self.names.is_empty() {
             check_sequence(statement.text)?;
             // The session compares the number of values with the prepared statement's parameters, which saves a pass over
             // the text here.
@@ -63,8 +71,11 @@ impl<'a> Supply<'a> {
 
     /// The value's name may lack the parameter's first character, such as the colon.
     fn named(&self, parameter: &str) -> Option<Value<'a>> {
-        let find = |wanted| self.all.iter().find(|(name, _)| *name == Some(wanted));
-        Some(find(parameter).or_else(|| find(parameter.get(1..)?))?.1)
+        let find = |wanted: &str| {
+            let (name, at) = self.names.get(self.names.partition_point(|(name, _)| *name < wanted))?;
+            (*name == wanted).then(|| self.all[*at].1)
+        };
+        find(parameter).or_else(|| find(parameter.get(1..)?))
     }
 
     fn next_unnamed(&mut self) -> Option<Value<'a>> {
