@@ -758,7 +758,8 @@ typedef struct {
    */
   int sqlite_code;
   /**
-   * The error message. After a success it is NULL, or the answer of dqlitepy_session_request. The caller frees it with dqlitepy_free.
+   * The error message. After a success it is NULL, or the answer of dqlitepy_session_request, or the text that the request has
+   * asked for. The caller frees it with dqlitepy_free.
    */
   char *message;
   /**
@@ -777,7 +778,8 @@ typedef struct {
    * The number of SQL bytes that a prepare request consumed, as in `tail_out` of dqlitepy_session_prepare. For
    * dqlitepy_queue_session_await_change, the database's new version, as in `version_out` of dqlitepy_session_await_change.
    * After a failure of dqlitepy_queue_session_run_whole, the position of the failed statement, from 1, or else 0.
-   * With an answer in `message`, its size in bytes. Since 0.11.0, it is 1 if `last_insert_id` names an inserted row, even the row 0.
+   * For dqlitepy_queue_lease_acquire, the number of the grant. With an answer or a text in `message`, its size in bytes.
+   * Since 0.11.0, it is 1 if `last_insert_id` names an inserted row, even the row 0.
    */
   uint64_t tail;
 } dqlitepy_completion;
@@ -2207,6 +2209,35 @@ int dqlitepy_lease_close(dqlitepy_handle lease);
 int dqlitepy_session_set_lease(dqlitepy_handle session,
                                dqlitepy_handle lease);
 
+/**
+ * Queues one attempt of dqlitepy_lease_acquire, as with a `wait_ms` of 0. The result's `tail` is the number of the grant, or 0.
+ * A cancellation does not interrupt it.
+ *
+ * To wait for the lease, repeat it every 100 ms, also after DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT, DQLITEPY_RETRY and DQLITEPY_UNKNOWN.
+ *
+ * @param queue the queue
+ * @param token is returned with the result
+ * @param lease the lease
+ * @note Does not block.
+ * @return as described for dqlitepy_queue_open
+ * @since 0.11.0
+ */
+int dqlitepy_queue_lease_acquire(dqlitepy_handle queue,
+                                 uint64_t token,
+                                 dqlitepy_handle lease);
+
+/**
+ * Queues an asynchronous dqlitepy_lease_release. A cancellation does not interrupt it.
+ *
+ * @param queue the queue
+ * @param token is returned with the result
+ * @param lease the lease, which the caller closes after the result
+ * @note Does not block.
+ * @return as described for dqlitepy_queue_open
+ * @since 0.11.0
+ */
+int dqlitepy_queue_lease_release(dqlitepy_handle queue, uint64_t token, dqlitepy_handle lease);
+
 /* ======== Applications - watched queries ======== */
 
 /**
@@ -2266,7 +2297,7 @@ int dqlitepy_watcher_open_request(dqlitepy_handle session,
  *   dqlitepy_session_interrupt end the wait.
  * @return DQLITEPY_OK or DQLITEPY_TIMEOUT (no new rows). The watcher continues after DQLITEPY_INTERRUPTED, after DQLITEPY_NOLEADER
  *   (no leader has answered for the session's timeout; at most 4 s later), and after an SQL error with SQLite's code 9 (the query
- *   takes longer than that timeout). DQLITEPY_SHUTDOWN if the watcher was closed during the call. Any other error, such as another
+ *   takes longer than that timeout, or waits as long behind others). DQLITEPY_SHUTDOWN if the watcher was closed during the call. Any other error, such as another
  *   SQL error or the stop of the session's node, ends the watcher, and each later call returns it again
  * @since 0.11.0
  */
@@ -2927,6 +2958,18 @@ int dqlitepy_session_request(dqlitepy_handle session,
  * @return DQLITEPY_OK, or an error of dqlitepy_rows_step
  */
 int dqlitepy_rows_answer(dqlitepy_handle rows, uint64_t number, dqlitepy_completion *result_out);
+
+/**
+ * Queues an asynchronous dqlitepy_rows_answer, whose `result_out` is the queue's result.
+ *
+ * @param queue the queue
+ * @param token is returned with the result
+ * @param rows as for dqlitepy_rows_answer
+ * @note Does not block.
+ * @return as described for dqlitepy_queue_open
+ * @since 0.11.0
+ */
+int dqlitepy_queue_rows_answer(dqlitepy_handle queue, uint64_t token, dqlitepy_handle rows);
 
 /**
  * Cancels the session's calls whose numbers are at most `number`, also those that have not begun.
@@ -3623,6 +3666,20 @@ int dqlitepy_node_probe(dqlitepy_handle handle,
                         int probe,
                         char **leader_out);
 
+/**
+ * Queues an asynchronous dqlitepy_node_probe. The result's `message` is the leader's address.
+ * A cancellation does not interrupt it.
+ *
+ * @param queue the queue
+ * @param token is returned with the result
+ * @param handle as for dqlitepy_node_probe
+ * @param probe as for dqlitepy_node_probe
+ * @note Does not block.
+ * @return as described for dqlitepy_queue_open
+ * @since 0.11.0
+ */
+int dqlitepy_queue_node_probe(dqlitepy_handle queue, uint64_t token, dqlitepy_handle handle, int probe);
+
 /* ======== Administration - options of nodes ======== */
 
 /**
@@ -4079,6 +4136,32 @@ int dqlitepy_client_set_weight(dqlitepy_handle handle,
                                unsigned long long weight);
 
 /**
+ * Queues an asynchronous dqlitepy_client_leader. The result's `message` is the address.
+ * A cancellation does not interrupt it.
+ *
+ * @param queue the queue
+ * @param token is returned with the result
+ * @param handle the client
+ * @note Does not block.
+ * @return as described for dqlitepy_queue_open
+ * @since 0.11.0
+ */
+int dqlitepy_queue_client_leader(dqlitepy_handle queue, uint64_t token, dqlitepy_handle handle);
+
+/**
+ * Queues an asynchronous dqlitepy_client_cluster. The result's `message` is the JSON.
+ * A cancellation does not interrupt it.
+ *
+ * @param queue the queue
+ * @param token is returned with the result
+ * @param handle the client
+ * @note Does not block.
+ * @return as described for dqlitepy_queue_open
+ * @since 0.11.0
+ */
+int dqlitepy_queue_client_cluster(dqlitepy_handle queue, uint64_t token, dqlitepy_handle handle);
+
+/**
  * Asks a node for its status: its position in the Raft log, its databases and its software version. The node reports its own
  * state, whether or not it is the leader.
  *
@@ -4425,6 +4508,22 @@ int dqlitepy_session_exec_script(dqlitepy_handle session,
                                  dqlitepy_progress_callback progress,
                                  void *data);
 
+/**
+ * Queues an asynchronous dqlitepy_session_dump.
+ *
+ * @param queue the queue
+ * @param token is returned with the result
+ * @param session the session, whose later requests wait until the copy is done
+ * @param path as for dqlitepy_session_dump. A relative one depends on the working directory at the time when the request runs
+ * @note Does not block.
+ * @return as described for dqlitepy_queue_open
+ * @since 0.11.0
+ */
+int dqlitepy_queue_session_dump(dqlitepy_handle queue,
+                                uint64_t token,
+                                dqlitepy_handle session,
+                                const char *path);
+
 /* ======== Administration - log and metrics ======== */
 
 /**
@@ -4520,6 +4619,20 @@ int dqlitepy_node_metrics(dqlitepy_handle handle,
  * @return DQLITEPY_OK, DQLITEPY_INVALID, DQLITEPY_NOTFOUND or DQLITEPY_MISUSE (a handle from before a fork)
  */
 int dqlitepy_client_metrics(dqlitepy_handle handle, int format, char **text_out);
+
+/**
+ * Queues an asynchronous dqlitepy_node_metrics. The result's `message` is the text.
+ * A cancellation does not interrupt it.
+ *
+ * @param queue the queue
+ * @param token is returned with the result
+ * @param handle as for dqlitepy_node_metrics
+ * @param format as for dqlitepy_node_metrics
+ * @note Does not block.
+ * @return as described for dqlitepy_queue_open
+ * @since 0.11.0
+ */
+int dqlitepy_queue_node_metrics(dqlitepy_handle queue, uint64_t token, dqlitepy_handle handle, int format);
 
 /* ======== Administration - TLS ======== */
 
@@ -4915,7 +5028,8 @@ int dqlitepy_directory_addresses(const char *path,
  * The list has the addresses of dqlitepy_directory_addresses. If the directory has a cluster id, the entry
  * "member=NODE_ID@CLUSTER_ID" follows. With it a client accepts only that cluster, and one that a recovery has made of it. A leader
  * without a cluster id, such as go-dqlite, must have that node as a member, or a follower with that cluster id.
- * For a lone node, the entry "lock=PATH" follows too. With it a client refuses a copy of the directory while the original is stopped.
+ * The entry "lock=PATH" follows too. With it a client's calls fail with DQLITEPY_INVALID if that node answers while none runs in the
+ * directory, which is then a copy.
  *
  * @param path NUL-terminated UTF-8 path of a data directory, or of a file in the format of its cluster.yaml
  * @param csv_out receives the list for dqlitepy_client_create or dqlitepy_session_open_addresses; NULL on failure. The caller

@@ -211,6 +211,8 @@ int dqlitepy_lease_status(dqlitepy_handle lease, char **json_out);
 int dqlitepy_lease_release(dqlitepy_handle lease);
 int dqlitepy_lease_close(dqlitepy_handle lease);
 int dqlitepy_session_set_lease(dqlitepy_handle session, dqlitepy_handle lease);
+int dqlitepy_queue_lease_acquire(dqlitepy_handle queue, uint64_t token, dqlitepy_handle lease);
+int dqlitepy_queue_lease_release(dqlitepy_handle queue, uint64_t token, dqlitepy_handle lease);
 int dqlitepy_watcher_open(dqlitepy_handle session, const char *sql, int64_t sql_size, const dqlitepy_value *values, uint64_t count, dqlitepy_handle *watcher_out);
 int dqlitepy_watcher_open_request(dqlitepy_handle session, const void *request, uint64_t size, dqlitepy_handle *watcher_out);
 int dqlitepy_watcher_next(dqlitepy_handle watcher, uint32_t wait_ms, dqlitepy_handle *rows_out);
@@ -254,6 +256,7 @@ int dqlitepy_queue_rows_more(dqlitepy_handle queue, uint64_t token, dqlitepy_han
 int dqlitepy_queue_rows_close(dqlitepy_handle queue, uint64_t token, dqlitepy_handle rows);
 int dqlitepy_session_request(dqlitepy_handle session, uint64_t number, int how, const void *request, uint64_t size, dqlitepy_completion *result_out);
 int dqlitepy_rows_answer(dqlitepy_handle rows, uint64_t number, dqlitepy_completion *result_out);
+int dqlitepy_queue_rows_answer(dqlitepy_handle queue, uint64_t token, dqlitepy_handle rows);
 int dqlitepy_session_cancel(dqlitepy_handle session, uint64_t number);
 int dqlitepy_session_may_repeat(dqlitepy_handle session, unsigned int attempts, uint64_t elapsed_ms, int *repeat_out);
 int dqlitepy_queue_session_request(dqlitepy_handle queue, uint64_t token, dqlitepy_handle session, int how, const void *request, uint64_t size);
@@ -297,6 +300,7 @@ int dqlitepy_node_query_pickle(dqlitepy_handle handle, const char *sql, char **p
 int dqlitepy_session_query_pickle(dqlitepy_handle session, const char *sql, char **pickle_out, uint64_t *size_out);
 int dqlitepy_node_state(dqlitepy_handle handle, char **json_out);
 int dqlitepy_node_probe(dqlitepy_handle handle, int probe, char **leader_out);
+int dqlitepy_queue_node_probe(dqlitepy_handle queue, uint64_t token, dqlitepy_handle handle, int probe);
 int dqlitepy_node_set_timeout(dqlitepy_handle handle, unsigned int msecs);
 int dqlitepy_node_set_start_timeout(dqlitepy_handle handle, unsigned int msecs);
 int dqlitepy_node_set_stop_timeout(dqlitepy_handle handle, unsigned int msecs);
@@ -325,6 +329,8 @@ int dqlitepy_client_assign(dqlitepy_handle handle, dqlitepy_node_id id, int role
 int dqlitepy_client_transfer(dqlitepy_handle handle, dqlitepy_node_id id);
 int dqlitepy_client_describe(dqlitepy_handle handle, const char *address, unsigned long long *failure_domain_out, unsigned long long *weight_out);
 int dqlitepy_client_set_weight(dqlitepy_handle handle, const char *address, unsigned long long weight);
+int dqlitepy_queue_client_leader(dqlitepy_handle queue, uint64_t token, dqlitepy_handle handle);
+int dqlitepy_queue_client_cluster(dqlitepy_handle queue, uint64_t token, dqlitepy_handle handle);
 int dqlitepy_client_status(dqlitepy_handle handle, const char *address, char **json_out);
 int dqlitepy_client_check(dqlitepy_handle handle, const char *address, char **json_out);
 int dqlitepy_client_sessions(dqlitepy_handle handle, char **json_out);
@@ -339,12 +345,14 @@ int dqlitepy_session_restore(dqlitepy_handle session, const char *path, unsigned
 int dqlitepy_session_load_file(dqlitepy_handle session, const char *path, dqlitepy_progress_callback progress, void *data);
 int dqlitepy_session_load_script(dqlitepy_handle session, const char *sql, int64_t sql_size, dqlitepy_progress_callback progress, void *data);
 int dqlitepy_session_exec_script(dqlitepy_handle session, const char *sql, int64_t sql_size, dqlitepy_progress_callback progress, void *data);
+int dqlitepy_queue_session_dump(dqlitepy_handle queue, uint64_t token, dqlitepy_handle session, const char *path);
 int dqlitepy_set_log_callback(dqlitepy_log_callback callback, void *data);
 int dqlitepy_remove_log_callback(unsigned int wait_ms);
 int dqlitepy_print_warnings(int is_reserved);
 int dqlitepy_metrics(int format, char **text_out);
 int dqlitepy_node_metrics(dqlitepy_handle handle, int format, char **text_out);
 int dqlitepy_client_metrics(dqlitepy_handle handle, int format, char **text_out);
+int dqlitepy_queue_node_metrics(dqlitepy_handle queue, uint64_t token, dqlitepy_handle handle, int format);
 int dqlitepy_set_tls(const char *certificate, const char *key, const char *pool);
 int dqlitepy_node_set_tls(dqlitepy_handle handle, const char *certificate, const char *key, const char *pool, const char *clients);
 int dqlitepy_node_set_tls_plain(dqlitepy_handle handle, int accepted);

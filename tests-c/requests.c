@@ -196,15 +196,20 @@ BOTH_WAYS(long_results)
 	CHECK(head_at(0).rows == 20000 && last_integer() == 20000 && done.handle == 0);
 	CHECK_OK(run(RUN | DQLITEPY_REQUEST_FIRST_ROWS, MANY));
 	dqlitepy_handle rows = done.handle;
-	uint64_t count = head_at(0).rows;
+	uint64_t count = head_at(0).rows, answers = 0;
 	CHECK(rows != 0 && count > 0 && head_at(0).flags == 0);
 	do {
-		if (is_queued) {
-			CHECK_OK(dqlitepy_queue_rows_more(queue, 1, rows));
+		if (is_queued && answers++ % 2 == 0) {
+			CHECK_OK(dqlitepy_queue_rows_answer(queue, 1, rows));
 			CHECK_INT(next(), DQLITEPY_OK);
+		} else {
+			if (is_queued) {
+				CHECK_OK(dqlitepy_queue_rows_more(queue, 1, rows));
+				CHECK_INT(next(), DQLITEPY_OK);
+			}
+			dqlitepy_free(done.message);
+			CHECK_OK(dqlitepy_rows_answer(rows, 0, &done));
 		}
-		dqlitepy_free(done.message);
-		CHECK_OK(dqlitepy_rows_answer(rows, 0, &done));
 		count += head_at(0).rows;
 		CHECK(head_at(0).rows > 0 ? last_integer() == (int64_t)count : done.handle == 0);
 	} while (done.handle == rows);

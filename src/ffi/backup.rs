@@ -7,7 +7,10 @@ use std::sync::Arc;
 use crate::db::{Restore, SharedSession};
 use crate::error::{Error, Result};
 use crate::ffi::guard::guard_on;
+use crate::ffi::queue::submit;
 use crate::ffi::{args, dqlitepy_handle, object};
+use crate::memory;
+use crate::queue::{Outcome, Work};
 
 /// Reports the progress of a long operation.
 ///
@@ -263,5 +266,34 @@ pub unsafe extern "C" fn dqlitepy_session_exec_script(
                 session.exec_script(sql, report)
             })
         }
+    })
+}
+
+/// Queues an asynchronous dqlitepy_session_dump.
+///
+/// @param queue the queue
+/// @param token is returned with the result
+/// @param session the session, whose later requests wait until the copy is done
+/// @param path as for dqlitepy_session_dump. A relative one depends on the working directory at the time when the request runs
+/// @note Does not block.
+/// @return as described for dqlitepy_queue_open
+/// @since 0.11.0
+///
+/// # Safety
+/// `path` is NULL or a NUL-terminated string.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dqlitepy_queue_session_dump(
+    queue: dqlitepy_handle,
+    token: u64,
+    session: dqlitepy_handle,
+    path: *const c_char,
+) -> c_int {
+    guard_on([queue, session], || {
+        // SAFETY: the caller's promise.
+        let path = memory::copy_text(unsafe { args::text(path, "path") }?, "a path")?;
+        let session = object::<SharedSession>(session)?;
+        let own = Arc::clone(&session);
+        let dump = move || own.dump(Path::new(&path), &mut |_, _| true).map(|()| Outcome::Done);
+        submit(queue, token, || Ok(Work::Call(Some(session), Box::new(dump))))
     })
 }

@@ -6,9 +6,11 @@ use crate::client::{Client, Connector, Role};
 use crate::db::SharedSession;
 use crate::error::{Error, Result};
 use crate::ffi::guard::{guard, guard_always_on, guard_on, guard_release, remove_with_error, with};
+use crate::ffi::queue::submit_call;
 use crate::ffi::{alloc, args, dqlitepy_handle, dqlitepy_node_id, object};
 use crate::handle;
 use crate::net::Address;
+use crate::queue::Outcome;
 use crate::render;
 use crate::tls;
 
@@ -190,11 +192,7 @@ pub unsafe extern "C" fn dqlitepy_client_cluster(handle: dqlitepy_handle, json_o
     guard_on(
         handle,
         with(unsafe { args::out_text(json_out, "json_out") }, |out| {
-            let members = client(handle, Client::cluster)?;
-            let list = members
-                .iter()
-                .map(|member| (member.id, member.address.as_str(), member.role.into()));
-            *out = alloc::handed_over(render::members(list))?;
+            *out = alloc::handed_over(client(handle, members_as_json)?)?;
             Ok(())
         }),
     )
@@ -299,4 +297,48 @@ pub unsafe extern "C" fn dqlitepy_client_set_weight(
         let address = Address::parse_peer(unsafe { args::text(address, "address") }?, "address")?;
         client(handle, |client| client.set_weight(&address, weight))
     })
+}
+
+/// Queues an asynchronous dqlitepy_client_leader. The result's `message` is the address.
+/// A cancellation does not interrupt it.
+///
+/// @param queue the queue
+/// @param token is returned with the result
+/// @param handle the client
+/// @note Does not block.
+/// @return as described for dqlitepy_queue_open
+/// @since 0.11.0
+#[unsafe(no_mangle)]
+pub extern "C" fn dqlitepy_queue_client_leader(queue: dqlitepy_handle, token: u64, handle: dqlitepy_handle) -> c_int {
+    guard_on([queue, handle], || {
+        let client = object::<Client>(handle)?;
+        submit_call(queue, token, move || {
+            Ok(Outcome::Text(client.counted(Client::leader)?.into_bytes()))
+        })
+    })
+}
+
+/// Queues an asynchronous dqlitepy_client_cluster. The result's `message` is the JSON.
+/// A cancellation does not interrupt it.
+///
+/// @param queue the queue
+/// @param token is returned with the result
+/// @param handle the client
+/// @note Does not block.
+/// @return as described for dqlitepy_queue_open
+/// @since 0.11.0
+#[unsafe(no_mangle)]
+pub extern "C" fn dqlitepy_queue_client_cluster(queue: dqlitepy_handle, token: u64, handle: dqlitepy_handle) -> c_int {
+    guard_on([queue, handle], || {
+        let client = object::<Client>(handle)?;
+        submit_call(queue, token, move || client.counted(members_as_json).map(Outcome::Text))
+    })
+}
+
+fn members_as_json(client: &Client) -> Result<Vec<u8>> {
+    let members = client.cluster()?;
+    let list = members
+        .iter()
+        .map(|member| (member.id, member.address.as_str(), member.role.into()));
+    Ok(render::members(list))
 }

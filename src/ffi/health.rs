@@ -2,11 +2,13 @@
 
 use std::ffi::{c_char, c_int};
 
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::ffi::guard::{guard_on, with};
 use crate::ffi::open::observed_node;
+use crate::ffi::queue::submit_call;
 use crate::ffi::{alloc, args, dqlitepy_handle};
 use crate::node::Probe;
+use crate::queue::Outcome;
 use crate::render::Tree;
 
 /// Liveness probe: passes if the node is starting, or if its embedded dqlite responds. It needs no quorum.
@@ -81,18 +83,43 @@ pub unsafe extern "C" fn dqlitepy_node_probe(
         handle,
         with(unsafe { args::out_text(leader_out, "leader_out") }, |out| {
             let node = observed_node(handle)?;
-            let probe = match probe {
-                DQLITEPY_PROBE_LIVE => Probe::Live,
-                DQLITEPY_PROBE_MEMBER => Probe::Member,
-                DQLITEPY_PROBE_READY => Probe::Ready,
-                other => {
-                    return Err(Error::invalid(format!(
-                        "there is no probe {other}: 0 is live, 1 member, 2 ready"
-                    )));
-                }
-            };
+            let probe = probe_of(probe)?;
             *out = alloc::handed_over(node.probe(probe)?.into_bytes())?;
             Ok(())
         }),
     )
+}
+
+/// Queues an asynchronous dqlitepy_node_probe. The result's `message` is the leader's address.
+/// A cancellation does not interrupt it.
+///
+/// @param queue the queue
+/// @param token is returned with the result
+/// @param handle as for dqlitepy_node_probe
+/// @param probe as for dqlitepy_node_probe
+/// @note Does not block.
+/// @return as described for dqlitepy_queue_open
+/// @since 0.11.0
+#[unsafe(no_mangle)]
+pub extern "C" fn dqlitepy_queue_node_probe(
+    queue: dqlitepy_handle,
+    token: u64,
+    handle: dqlitepy_handle,
+    probe: c_int,
+) -> c_int {
+    guard_on([queue, handle], || {
+        let (node, probe) = (observed_node(handle)?, probe_of(probe)?);
+        submit_call(queue, token, move || Ok(Outcome::Text(node.probe(probe)?.into_bytes())))
+    })
+}
+
+fn probe_of(number: c_int) -> Result<Probe> {
+    match number {
+        DQLITEPY_PROBE_LIVE => Ok(Probe::Live),
+        DQLITEPY_PROBE_MEMBER => Ok(Probe::Member),
+        DQLITEPY_PROBE_READY => Ok(Probe::Ready),
+        other => Err(Error::invalid(format!(
+            "there is no probe {other}: 0 is live, 1 member, 2 ready"
+        ))),
+    }
 }

@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use crate::db::{Lease, SharedSession};
 use crate::ffi::guard::{guard_always_on, guard_on, guard_release, remove_with_error, with};
+use crate::ffi::queue::submit_call;
 use crate::ffi::{alloc, args, dqlitepy_handle, object};
 use crate::handle;
+use crate::queue::Outcome;
 
 /// Creates a candidate for a lease: a named right that one handle in the whole cluster has at a time. See docs/using/leases.md and
 /// examples/c/election.c.
@@ -159,5 +161,40 @@ pub extern "C" fn dqlitepy_session_set_lease(session: dqlitepy_handle, lease: dq
         }
         let held = object::<Lease>(lease)?;
         session.set_fence(Some((lease, held.fence()?)), Some(held.check_of_grant()))
+    })
+}
+
+/// Queues one attempt of dqlitepy_lease_acquire, as with a `wait_ms` of 0. The result's `tail` is the number of the grant, or 0.
+/// A cancellation does not interrupt it.
+///
+/// To wait for the lease, repeat it every 100 ms, also after DQLITEPY_NOLEADER, DQLITEPY_TIMEOUT, DQLITEPY_RETRY and DQLITEPY_UNKNOWN.
+///
+/// @param queue the queue
+/// @param token is returned with the result
+/// @param lease the lease
+/// @note Does not block.
+/// @return as described for dqlitepy_queue_open
+/// @since 0.11.0
+#[unsafe(no_mangle)]
+pub extern "C" fn dqlitepy_queue_lease_acquire(queue: dqlitepy_handle, token: u64, lease: dqlitepy_handle) -> c_int {
+    guard_on([queue, lease], || {
+        let lease = object::<Lease>(lease)?;
+        submit_call(queue, token, move || lease.acquire(Duration::ZERO).map(Outcome::Grant))
+    })
+}
+
+/// Queues an asynchronous dqlitepy_lease_release. A cancellation does not interrupt it.
+///
+/// @param queue the queue
+/// @param token is returned with the result
+/// @param lease the lease, which the caller closes after the result
+/// @note Does not block.
+/// @return as described for dqlitepy_queue_open
+/// @since 0.11.0
+#[unsafe(no_mangle)]
+pub extern "C" fn dqlitepy_queue_lease_release(queue: dqlitepy_handle, token: u64, lease: dqlitepy_handle) -> c_int {
+    guard_release([queue, lease], || {
+        let lease = object::<Lease>(lease)?;
+        submit_call(queue, token, move || lease.release().map(|()| Outcome::Done))
     })
 }

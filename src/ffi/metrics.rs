@@ -8,11 +8,12 @@ use crate::engine;
 use crate::error::{Error, Result};
 use crate::ffi::guard::{guard, guard_on, with};
 use crate::ffi::open::observed_node;
+use crate::ffi::queue::submit_call;
 use crate::ffi::{alloc, args, dqlitepy_handle, object, ret};
 use crate::handle::{self, Object};
 use crate::metrics::{self, Families};
 use crate::node::{self, Node};
-use crate::queue::Queue;
+use crate::queue::{Outcome, Queue};
 use crate::render::metrics::Format;
 
 fn format_of(number: c_int) -> Result<Format> {
@@ -96,11 +97,7 @@ pub unsafe extern "C" fn dqlitepy_node_metrics(
     guard_on(
         handle,
         with(unsafe { args::out_text(text_out, "text_out") }, |out| {
-            let (format, node) = (format_of(format)?, observed_node(handle)?);
-            *out = alloc::handed_over(match handle::is_for::<Node>(handle) {
-                true => format.render(|families| node::figures(&node, families)),
-                false => node.full_metrics(format),
-            })?;
+            *out = alloc::handed_over(node_scrape(handle, format)?())?;
             Ok(())
         }),
     )
@@ -131,4 +128,40 @@ pub unsafe extern "C" fn dqlitepy_client_metrics(
             Ok(())
         }),
     )
+}
+
+/// Queues an asynchronous dqlitepy_node_metrics. The result's `message` is the text.
+/// A cancellation does not interrupt it.
+///
+/// @param queue the queue
+/// @param token is returned with the result
+/// @param handle as for dqlitepy_node_metrics
+/// @param format as for dqlitepy_node_metrics
+/// @note Does not block.
+/// @return as described for dqlitepy_queue_open
+/// @since 0.11.0
+#[unsafe(no_mangle)]
+pub extern "C" fn dqlitepy_queue_node_metrics(
+    queue: dqlitepy_handle,
+    token: u64,
+    handle: dqlitepy_handle,
+    format: c_int,
+) -> c_int {
+    guard_on([queue, handle], || {
+        let scrape = node_scrape(handle, format)?;
+        submit_call(queue, token, || Ok(Outcome::Text(scrape())))
+    })
+}
+
+/// Checks the arguments, and returns the blocking call that collects a node's metrics.
+fn node_scrape(handle: dqlitepy_handle, format: c_int) -> Result<impl FnOnce() -> Vec<u8> + Send> {
+    let (format, node, is_own) = (
+        format_of(format)?,
+        observed_node(handle)?,
+        handle::is_for::<Node>(handle),
+    );
+    Ok(move || match is_own {
+        true => format.render(|families| node::figures(&node, families)),
+        false => node.full_metrics(format),
+    })
 }

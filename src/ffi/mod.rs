@@ -115,7 +115,8 @@ pub struct dqlitepy_completion {
     pub code: c_int,
     /// SQLite's extended result code of the failure; 0 if the error is not SQLite's.
     pub sqlite_code: c_int,
-    /// The error message. After a success it is NULL, or the answer of dqlitepy_session_request. The caller frees it with dqlitepy_free.
+    /// The error message. After a success it is NULL, or the answer of dqlitepy_session_request, or the text that the request has
+    /// asked for. The caller frees it with dqlitepy_free.
     pub message: *mut c_char,
     /// The handle of the session, statement or rows that the request created, or 0 if it created none. The caller closes it.
     pub handle: dqlitepy_handle,
@@ -126,7 +127,8 @@ pub struct dqlitepy_completion {
     /// The number of SQL bytes that a prepare request consumed, as in `tail_out` of dqlitepy_session_prepare. For
     /// dqlitepy_queue_session_await_change, the database's new version, as in `version_out` of dqlitepy_session_await_change.
     /// After a failure of dqlitepy_queue_session_run_whole, the position of the failed statement, from 1, or else 0.
-    /// With an answer in `message`, its size in bytes. Since 0.11.0, it is 1 if `last_insert_id` names an inserted row, even the row 0.
+    /// For dqlitepy_queue_lease_acquire, the number of the grant. With an answer or a text in `message`, its size in bytes.
+    /// Since 0.11.0, it is 1 if `last_insert_id` names an inserted row, even the row 0.
     pub tail: u64,
 }
 

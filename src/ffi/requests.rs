@@ -1,6 +1,7 @@
 //! Exports requests, which let a driver run statements and read their results with one foreign call.
 
 use std::ffi::{c_char, c_int, c_uint, c_void};
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::db::{Action, Manner, Mode, ResultRows, SharedSession, Wanted};
@@ -105,12 +106,31 @@ pub unsafe extern "C" fn dqlitepy_rows_answer(
         // SAFETY: the caller's promise.
         with(unsafe { args::out(result_out, "result_out") }, |out| {
             let packed = object::<ResultRows>(rows).and_then(|it| it.session().numbered.cover(number, || it.pack()));
-            let has_more = matches!(packed, Ok((_, true)));
-            complete(out, number, packed.map(|(bytes, _)| Outcome::Answer(bytes.into())))?;
-            out.handle = if has_more { rows } else { 0 };
-            Ok(())
+            complete(out, number, packed.map(|it| next_rows(it, rows)))
         }),
     )
+}
+
+fn next_rows((bytes, has_more): (Vec<u8>, bool), rows: dqlitepy_handle) -> Outcome {
+    Outcome::NextRows(bytes, if has_more { rows } else { 0 })
+}
+
+/// Queues an asynchronous dqlitepy_rows_answer, whose `result_out` is the queue's result.
+///
+/// @param queue the queue
+/// @param token is returned with the result
+/// @param rows as for dqlitepy_rows_answer
+/// @note Does not block.
+/// @return as described for dqlitepy_queue_open
+/// @since 0.11.0
+#[unsafe(no_mangle)]
+pub extern "C" fn dqlitepy_queue_rows_answer(queue: dqlitepy_handle, token: u64, rows: dqlitepy_handle) -> c_int {
+    guard_on([queue, rows], || {
+        let found = object::<ResultRows>(rows)?;
+        let session = Arc::clone(found.session());
+        let pack = move || found.pack().map(|it| next_rows(it, rows));
+        submit(queue, token, || Ok(Work::Call(Some(session), Box::new(pack))))
+    })
 }
 
 /// Cancels the session's calls whose numbers are at most `number`, also those that have not begun.

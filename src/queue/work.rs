@@ -28,6 +28,8 @@ pub(crate) enum Work {
     LoadRows(Arc<ResultRows>),
     CloseRows(Arc<ResultRows>),
     CloseSession(Arc<SharedSession>),
+    /// Any other blocking call. With a session it runs in that session's order, and a cancellation interrupts it.
+    Call(Option<Arc<SharedSession>>, Box<dyn FnOnce() -> Result<Outcome> + Send>),
 }
 
 /// The result of a request, except for a plain error.
@@ -45,6 +47,11 @@ pub(crate) enum Outcome {
     FailedAt(usize, Error),
     /// The new version (change counter) of a database that has changed.
     Version(u64),
+    /// The number of a lease's grant.
+    Grant(u64),
+    Text(Vec<u8>),
+    /// An answer with rows, and the caller's handle of these rows if more follow, or else 0.
+    NextRows(Vec<u8>, u64),
 }
 
 /// The state needed to cancel one request.
@@ -66,6 +73,7 @@ impl Work {
             Self::Exec(bound) | Self::Query(bound) | Self::Batch(bound) => Some(bound.session()),
             Self::LoadRows(rows) | Self::CloseRows(rows) => Some(rows.session()),
             Self::Whole(session, _) | Self::Request(session, ..) | Self::CloseSession(session) => Some(session),
+            Self::Call(session, _) => session.as_ref(),
         }
     }
 
@@ -79,7 +87,7 @@ impl Work {
             Self::Script(_, sql) | Self::Select(_, sql) => leaves_open(sql),
             Self::Exec(bound) | Self::Query(bound) | Self::Batch(bound) => bound.begins_transaction(),
             Self::Request(_, how, request) => how.begins(request),
-            Self::Whole(..) | Self::LoadRows(_) => false,
+            Self::Whole(..) | Self::LoadRows(_) | Self::Call(Some(_), _) => false,
             _ => return None,
         };
         Some(Ticket::new(id, begins))
@@ -153,6 +161,7 @@ impl Work {
             Self::Whole(session, all) => session.run_whole(&all, failed).map(Outcome::Committed),
             Self::Request(session, how, request) => session.request(how, &request, failed).map(Outcome::Answer),
             Self::LoadRows(rows) => rows.load().map(|()| Outcome::Done),
+            Self::Call(_, call) => call(),
             Self::CloseRows(rows) => rows.close().map(|()| Outcome::Done),
             Self::CloseSession(session) => {
                 session.close();

@@ -61,7 +61,15 @@ fn fill(c: &mut dqlitepy_completion, outcome: Outcome) -> Result<()> {
             return Err(error);
         }
         Outcome::Answer(answer) => hand_over(c, answer)?,
-        Outcome::Version(version) => c.tail = version,
+        Outcome::Version(number) | Outcome::Grant(number) => c.tail = number,
+        Outcome::Text(text) => {
+            let size = text.len() as u64;
+            (c.message, c.tail) = (alloc::handed_over(text)?, size);
+        }
+        Outcome::NextRows(bytes, rows) => {
+            hand_over(c, bytes.into())?;
+            c.handle = rows;
+        }
     }
     Ok(())
 }

@@ -17,7 +17,7 @@ use crate::error::{Error, Kind, Result};
 use crate::ffi::guard::{guard, guard_always_on, guard_release, remove_with_error, with};
 use crate::ffi::{args, dqlitepy_completion, dqlitepy_handle, object};
 use crate::handle;
-use crate::queue::{Queue, Work};
+use crate::queue::{Outcome, Queue, Work};
 use completions::write;
 
 pub(super) use completions::complete;
@@ -27,6 +27,15 @@ pub(super) use statements::text_and_values;
 pub(super) fn submit(queue: dqlitepy_handle, token: u64, work: impl FnOnce() -> Result<Work>) -> Result<()> {
     let place = object::<Queue>(queue)?.reserve()?;
     place.submit(token, work()?)
+}
+
+/// Submits a blocking call that needs no session.
+pub(super) fn submit_call(
+    queue: dqlitepy_handle,
+    token: u64,
+    call: impl FnOnce() -> Result<Outcome> + Send + 'static,
+) -> Result<()> {
+    submit(queue, token, || Ok(Work::Call(None, Box::new(call))))
 }
 
 /// Opens a queue, which executes requests on threads of the library and collects their results. The caller needs no
