@@ -1,6 +1,7 @@
 """Compares the processor time of queries through the npm package with a queued call from C and with better-sqlite3, on one node.
 
 It needs `scripts/fetch-recipe-tools debian nodejs`. The programs take turns, and better-sqlite3's file is in WAL mode.
+It also measures for how long calls with 500,000 rows block the event loop.
 """
 
 import argparse
@@ -45,7 +46,8 @@ def optimized_addon() -> Path:
 def build(folder: Path) -> dict[str, list[str]]:
     """Returns each program's command."""
     nodejs.install(folder)
-    shutil.copy(SOURCES / "queries.js", folder)
+    for name in ("queries.js", "pauses.js"):
+        shutil.copy(SOURCES / name, folder)
     library = folder / "node_modules/dqlitepy/libdqlitepy.so.0"
     linking = [str(library), f"-Wl,-rpath,{library.parent}"]
     subprocess.run(["cc", "-O2", f"-I{TOP}/include", SOURCES / "queued.c", *linking, "-o", folder / "queued"], check=True)
@@ -73,6 +75,9 @@ def main() -> int:
             ours, theirs = (statistics.median(times) for times in zip(*rounds, strict=True))
             rows[f"{name}, beside {other}"] = {"dqlitepy": number(ours), "the other": number(theirs)}
             figures.append(Figure(f"{name}, times {other}", statistics.median(a / b for a, b in rounds), "<=", target))
+        command = ["node", "pauses.js", "file:app.db?dir=pauses&address=127.0.0.1:0", "500000"]
+        for call, ms in map(str.split, subprocess.check_output(command, cwd=folder, text=True).splitlines()):
+            figures.append(Figure(f"{call} with 500,000 rows, longest turn in ms", float(ms), "<=", 50))
     print_table("processor time in us", rows)
     return check(figures)
 

@@ -1,252 +1,54 @@
-// The client and its transactions.
+// The client.
 
-import { checkChoice, checkKeys, DatabaseError, misuse } from "./errors.js";
-import { Answer, type InArgs, type InStatement, type IntMode, Request, type ResultSet, type Row, type Value } from "./format.js";
-import * as library from "./library.js";
-import { closed, type Pool } from "./pool.js";
+import { performance } from "node:perf_hooks";
+import * as cluster from "./cluster.js";
+import { checkKeys, checkMilliseconds, closed, DatabaseError } from "./errors.js";
+import { type CallOptions, Executor, optionsOf, requestOf, signalOf } from "./executor.js";
+import type { InArgs, InStatement, IntMode, ResultSet, Row, Value } from "./format.js";
+import { Request, readResult, readResults } from "./format.js";
+import { type Held, hold } from "./lease.js";
+import { isRead, RUN, SHARED, WHOLE } from "./library.js";
+import { type Kind, Pool } from "./pool.js";
+import type { Session } from "./session.js";
+import type { Source } from "./source.js";
+import { Attempt, Inside, type ModeOrOptions, Transaction, type TransactionMode, transactionOptions } from "./transaction.js";
+import { watch } from "./watch.js";
 
-const { RUN, WHOLE, NO_ROWS, SCRIPT, SHARED } = library;
-const BEGINS = {
-  write: library.BEGIN,
-  read: library.BEGIN_READ_ONLY,
-  deferred: library.BEGIN_DEFERRED,
-  migration: library.BEGIN,
-};
+export type Lease = Held<Client>;
 
-/**
- * "write" takes the write lock at once, "deferred" at the first write, and "read" never. "migration" is "write" on a session that
- * is closed afterwards: it allows PRAGMAs and temporary tables, runs without foreign keys, and checks them before its commit.
- */
-export type TransactionMode = keyof typeof BEGINS;
-
-export interface CallOptions {
-  /** Ends the call with the signal's reason, unless it has had an effect or its outcome is unknown. */
-  signal?: AbortSignal;
+export interface LeaseOptions extends CallOptions {
+  /** How long others wait after the last renewal. It should be well above the duration of an election. Default: 10,000. */
+  lengthMs?: number;
 }
 
-export interface TransactionOptions extends CallOptions {
-  /** Default: "write". */
-  mode?: TransactionMode;
+export interface WatchOptions extends CallOptions {
+  /** The same rows are yielded again after so many milliseconds without a change. Default: never. */
+  timeoutMs?: number;
 }
 
-export type ModeOrOptions = TransactionMode | TransactionOptions;
-
-function transactionOptions(given: ModeOrOptions): { mode: TransactionMode; signal?: AbortSignal } {
-  if (typeof given === "function") throw new TypeError("pass a function to runTransaction");
-  const options = typeof given === "string" ? { mode: given } : given;
-  checkKeys(options, "mode", "signal");
-  const { mode = "write", signal } = options;
-  checkChoice("mode", mode, Object.keys(BEGINS));
-  return { mode, signal };
-}
-
-function signalOf(options?: CallOptions): AbortSignal | undefined {
-  if (options !== undefined) checkKeys(options, "signal");
-  return options?.signal;
-}
-
-/** What a client and a transaction have in common. */
-export abstract class Executor {
-  /** @internal */
-  constructor(protected readonly intMode: IntMode) {}
-
-  /** Runs one statement, and returns all its rows. */
-  execute<R = Row>(sql: string, args?: InArgs, options?: CallOptions): Promise<ResultSet<R>>;
-  execute<R = Value[]>(statement: InStatement & { rowMode: "array" }, options?: CallOptions): Promise<ResultSet<R>>;
-  execute<R = Row>(statement: InStatement, options?: CallOptions): Promise<ResultSet<R>>;
-  async execute(statement: InStatement, second?: InArgs | CallOptions, third?: CallOptions): Promise<ResultSet<unknown>> {
-    const isText = typeof statement === "string";
-    const request = new Request([isText ? { sql: statement, args: second as InArgs } : statement]);
-    const answer = this.send(RUN, request, signalOf(isText ? third : (second as CallOptions)));
-    return new Answer(answer instanceof Promise ? await answer : answer, this.intMode).result(request.rowModes[0]);
-  }
-
-  /** Runs a text with several statements. Outside a transaction it applies all of them or none. */
-  async executeMultiple(sql: string, options?: CallOptions): Promise<void> {
-    await this.send((this instanceof Client ? WHOLE : RUN) | SCRIPT | NO_ROWS, new Request([{ sql }]), signalOf(options));
-  }
-
-  /** @internal Only RUN can give an answer without a promise, which the caller must read before any `await`. */
-  protected abstract send(how: number, request: Request, signal?: AbortSignal): Buffer | Promise<Buffer>;
-}
-
-/** One attempt of a transaction. After its end it sends nothing more, because the session may serve other callers. */
-class Attempt {
-  /** The errors by which the library has said that this attempt is lost. */
-  readonly losses = new Set<unknown>();
-  /** The rollback's report that the attempt may have read a commit which is lost. */
-  lostBase?: DatabaseError;
-  wasAborted = false;
-  /** Whether the session is known to be outside a transaction. */
-  isClean = false;
-  #end?: Promise<void>;
-  #forget?: () => void;
-  /** The first error of a statement that was still running at the call of `commit`. */
-  #unawaited?: DatabaseError;
-
-  constructor(
-    private readonly client: Client,
-    private readonly session: library.Session,
-    private readonly options: ReturnType<typeof transactionOptions>,
-    private readonly onEnd?: (isClean: boolean) => void,
-  ) {}
-
-  get hasEnded(): boolean {
-    return this.#end !== undefined;
-  }
-
-  async begin(): Promise<void> {
-    const { mode, signal } = this.options;
-    if (mode === "migration") this.session.checkForeignKeysAtCommit();
-    await this.#request(BEGINS[mode], undefined, signal);
-    signal?.throwIfAborted();
-    this.#forget = library.onAbort(signal, () => this.rollback());
-  }
-
-  async send(how: number, request: Request, own?: AbortSignal): Promise<Buffer> {
-    this.#checkOpen();
-    const { mode, signal } = this.options;
-    const either = own && signal ? AbortSignal.any([own, signal]) : (own ?? signal);
-    try {
-      return await this.#request(mode === "migration" ? how : how | SHARED, request, either);
-    } catch (error) {
-      if (this.hasEnded && error instanceof DatabaseError && !this.losses.has(error)) this.#unawaited ??= error;
-      throw error;
-    }
-  }
-
-  async commit(): Promise<void> {
-    this.#checkOpen();
-    // Without the signal, because a cancelled COMMIT has an unknown outcome.
-    const committed = this.#request(library.COMMIT);
-    await this.#endWith(committed.catch(() => this.session.request(library.ROLLBACK)));
-    await committed.catch((error) => {
-      if (this.losses.has(error)) this.#refuseUnawaited();
-      throw error;
-    });
-  }
-
-  #refuseUnawaited(): void {
-    if (!this.#unawaited) return;
-    const failure = `a statement has failed after the call of commit (${this.#unawaited.message})`;
-    const message = `the transaction is rolled back, because ${failure}. What to do: await each statement`;
-    throw new DatabaseError(message, "DQLITEPY_TRANSACTION_LOST", library.TRANSACTION_LOST);
-  }
-
-  /** Never fails: a session that cannot roll back is closed. */
-  rollback(): Promise<void> {
-    const noteLoss = (error: unknown) => {
-      if (!(error instanceof DatabaseError) || error.libraryCode !== library.TRANSACTION_LOST) throw error;
-      this.lostBase = error;
-      this.losses.add(error);
-    };
-    return this.#end ?? this.#endWith(this.session.request(library.ROLLBACK).catch(noteLoss));
-  }
-
-  #endWith(last: Promise<unknown>): Promise<void> {
-    const finish = (isClean: boolean) => {
-      this.isClean = isClean && this.options.mode !== "migration";
-      this.onEnd?.(this.isClean);
-    };
-    this.#forget?.();
-    this.#end = last.then(
-      () => finish(true),
-      () => finish(false),
-    );
-    return this.#end;
-  }
-
-  #checkOpen(): void {
-    if (this.hasEnded) {
-      this.options.signal?.throwIfAborted();
-      throw misuse("the transaction has ended; nothing has run");
-    }
-  }
-
-  async #request(how: number, request?: Request, signal?: AbortSignal): Promise<Buffer> {
-    if (this.client.closed) throw closed();
-    try {
-      return await this.session.request(how, request, signal);
-    } catch (error) {
-      this.wasAborted ||= signal?.aborted === true;
-      if (error instanceof DatabaseError && error.libraryCode === library.TRANSACTION_LOST) this.losses.add(error);
-      throw error;
-    }
-  }
-}
-
-// A transaction that nobody can end would keep the whole cluster's write lock.
-const forgotten = new FinalizationRegistry<Attempt>((attempt) => attempt.rollback());
-
-/** Runs statements in an attempt, and cannot end it. */
-class Inside extends Executor {
-  readonly #attempt: Attempt;
-
-  /** @internal */
-  constructor(intMode: IntMode, attempt: Attempt) {
-    super(intMode);
-    this.#attempt = attempt;
-  }
-
-  /** @internal */
-  protected send(how: number, request: Request, signal?: AbortSignal): Promise<Buffer> {
-    return this.#attempt.send(how, request, signal);
-  }
-}
-
-/** A transaction with a session of its own, which it keeps until `commit`, `rollback` or the abort of its signal. */
-export class Transaction extends Inside {
-  readonly #attempt: Attempt;
-
-  /** @internal */
-  constructor(intMode: IntMode, attempt: Attempt) {
-    super(intMode, attempt);
-    this.#attempt = attempt;
-    forgotten.register(this, attempt);
-  }
-
-  get closed(): boolean {
-    return this.#attempt.hasEnded;
-  }
-
-  /** Ends the transaction, also if it fails. After "DQLITEPY_UNKNOWN" it may be committed. */
-  commit(): Promise<void> {
-    return this.#attempt.commit();
-  }
-
-  /** Does nothing after the transaction's end. Fails only if the transaction may have read a commit that is lost. */
-  async rollback(): Promise<void> {
-    const wasOpen = !this.closed;
-    await this.#attempt.rollback();
-    if (wasOpen && this.#attempt.lostBase) throw this.#attempt.lostBase;
-  }
-
-  /** The same as `rollback`. */
-  close(): Promise<void> {
-    return this.rollback();
-  }
-
-  [Symbol.asyncDispose](): Promise<void> {
-    return this.rollback();
-  }
-}
+const kindOf = (mode: TransactionMode): Kind => (mode === "read" ? "readTransaction" : "writeTransaction");
 
 /** Concurrent requests may share a client. */
 export class Client extends Executor {
-  #isClosed = false;
+  readonly #pool: Pool;
+  readonly #source: Source;
+  #closing?: Promise<void>;
 
-  /** @internal Single calls have their own pool, so that the write lock's holder can make one while other transactions wait. */
+  /** @internal The client is in `all` until it is closed. */
   constructor(
     intMode: IntMode,
-    private readonly calls: Pool,
-    private readonly transactions: Pool,
-    private readonly onClosed: () => void,
+    private readonly concurrency: number,
+    source: Source,
+    private readonly all: Set<Client>,
   ) {
-    super(intMode);
+    super(intMode, WHOLE);
+    this.#source = source;
+    this.#pool = new Pool(concurrency, (signal) => source.connect(signal));
+    all.add(this);
   }
 
   get closed(): boolean {
-    return this.#isClosed;
+    return this.#closing !== undefined;
   }
 
   /** Runs statements as one transaction: all or none, and once across a change of the leader. */
@@ -259,8 +61,7 @@ export class Client extends Executor {
     const { mode, signal } = transactionOptions(options);
     if (mode === "write" || mode === "deferred") {
       const request = new Request(all);
-      const answer = new Answer(await this.send(WHOLE, request, signal), this.intMode);
-      return request.rowModes.map((rowMode) => answer.result(rowMode));
+      return await readResults(await this.send(WHOLE, request, signal), this.intMode, request.rowModes);
     }
     return await this.runTransaction(async (tx) => {
       const results: ResultSet<R>[] = [];
@@ -272,8 +73,9 @@ export class Client extends Executor {
   /** Begins a transaction, which is not repeated. */
   async transaction(options: ModeOrOptions = {}): Promise<Transaction> {
     const checked = transactionOptions(options);
-    const session = await this.transactions.acquire(checked.signal);
-    const attempt = new Attempt(this, session, checked, (isClean) => this.transactions.release(session, isClean));
+    const kind = kindOf(checked.mode);
+    const session = await this.#pool.acquire(kind, checked.signal);
+    const attempt = new Attempt(this, session, checked, (isClean) => this.#pool.release(kind, session, isClean));
     await attempt.begin().catch(async (error) => {
       await attempt.rollback();
       throw error;
@@ -287,7 +89,8 @@ export class Client extends Executor {
    */
   async runTransaction<T>(work: (tx: Executor) => Promise<T>, options: ModeOrOptions = {}): Promise<T> {
     const checked = transactionOptions(options);
-    const session = await this.transactions.acquire(checked.signal);
+    const kind = kindOf(checked.mode);
+    const session = await this.#pool.acquire(kind, checked.signal);
     const began = performance.now();
     let attempt: Attempt | undefined;
     try {
@@ -307,46 +110,123 @@ export class Client extends Executor {
         }
       }
     } finally {
-      this.transactions.release(session, attempt?.isClean === true);
+      this.#pool.release(kind, session, attempt?.isClean === true);
     }
   }
 
-  /** Waits for running statements, fails those that have not begun, and rolls transactions back. The node keeps running. */
-  async close(): Promise<void> {
-    this.#isClosed = true;
-    await Promise.all([this.calls.close(), this.transactions.close()]);
-    this.onClosed();
+  /**
+   * Yields the result of a SELECT at once, and again whenever its rows differ. It misses no lasting change, but may skip states in
+   * between. It ends when the client is closed, and fails with "DQLITEPY_NOLEADER" if no leader answers for the URI's timeout.
+   */
+  watch<R = Row>(sql: string, args?: InArgs, options?: WatchOptions): AsyncGenerator<ResultSet<R>, void>;
+  watch<R = Value[]>(statement: InStatement & { rowMode: "array" }, options?: WatchOptions): AsyncGenerator<ResultSet<R>, void>;
+  watch<R = Row>(statement: InStatement, options?: WatchOptions): AsyncGenerator<ResultSet<R>, void>;
+  watch(statement: InStatement, second?: InArgs | WatchOptions, third?: WatchOptions): AsyncGenerator<ResultSet<unknown>, void> {
+    const [request, options = {}] = [requestOf(statement, second), optionsOf(statement, second, third)];
+    checkKeys(options, "timeoutMs", "signal");
+    if (options.timeoutMs !== undefined) checkMilliseconds("timeoutMs", options.timeoutMs);
+    return this.#results(watch(this.#source, request, options.timeoutMs, options.signal), request);
+  }
+
+  async *#results(answers: AsyncIterable<Buffer>, request: Request): AsyncGenerator<ResultSet<unknown>, void> {
+    for await (const answer of answers) yield readResult(answer, this.intMode, request.rowModes[0]);
+  }
+
+  /** Waits for the lease, also while there is no leader, and renews it until its release. The signal limits only that wait. */
+  async holdLease(name: string, options: LeaseOptions = {}): Promise<Lease> {
+    checkKeys(options, "lengthMs", "signal");
+    const { lengthMs = 10_000, signal } = options;
+    return await hold(
+      this.#source,
+      name,
+      lengthMs,
+      signal,
+      (fenced) => new Client(this.intMode, this.concurrency, fenced, this.all),
+    );
+  }
+
+  /**
+   * Waits until this host's node is a member that knows the leader and has caught up. If the node has said why it is not ready, an
+   * abort fails with that error, whose `cause` is the signal's reason. Without a node, the call runs a statement instead.
+   */
+  async ready(options?: CallOptions): Promise<void> {
+    if (!(await cluster.awaitNode(this.#source, signalOf(options)))) await this.execute("SELECT 1", [], options);
+  }
+
+  /** Returns the leader's address. Fails with "DQLITEPY_NOLEADER" if it finds none within 10 s. */
+  async leader(options?: CallOptions): Promise<string> {
+    return await cluster.leader(this.#source, signalOf(options));
+  }
+
+  /** Asks the leader for the cluster's members. */
+  async members(options?: CallOptions): Promise<cluster.Member[]> {
+    return await cluster.members(this.#source, signalOf(options));
+  }
+
+  /** Returns the metrics of this host's node in Prometheus' text format. It needs no majority, but a node. */
+  async metrics(options?: CallOptions): Promise<string> {
+    return await cluster.metrics(this.#source, signalOf(options));
+  }
+
+  /** Writes one state of the database to a file that any SQLite can open. It replaces an older file only with a complete one. */
+  async dump(path: string, options?: CallOptions): Promise<void> {
+    await cluster.dump(this.#source, path, signalOf(options));
+  }
+
+  /**
+   * Waits for running statements, fails other calls, rolls transactions back, ends watchers and releases leases. The node keeps
+   * running, unless it is on port 0 and this was its last client.
+   */
+  close(): Promise<void> {
+    this.#closing ??= this.#source.close(this.#pool.close()).finally(() => this.all.delete(this));
+    return this.#closing;
   }
 
   [Symbol.asyncDispose](): Promise<void> {
     return this.close();
   }
 
+  /** @internal Interrupts the pool's sessions, and blocks. */
+  closeNow(): void {
+    this.#pool.closeNow();
+  }
+
   /** @internal */
   protected send(how: number, request: Request, signal?: AbortSignal): Buffer | Promise<Buffer> {
+    if (how !== RUN || !isRead(request.sql)) return this.#sendQueued("write", how, request, signal);
     // `close` also closes the pool, which then lends nothing.
-    const session = how === RUN ? this.calls.take() : undefined;
-    if (!session) return this.#sendQueued(how, request, signal);
+    const session = this.#pool.take("read");
+    if (!session) return this.#sendQueued("read", how, request, signal);
     let answer: Buffer | Promise<Buffer> | undefined;
     try {
       answer = session.requestDirect(how | SHARED, request, signal);
-      return answer instanceof Promise ? this.#releaseAfter(session, answer) : answer;
+      return answer instanceof Promise ? this.#releaseAfter("read", session, answer) : answer;
     } finally {
-      if (!(answer instanceof Promise)) this.calls.release(session, true);
+      if (!(answer instanceof Promise)) this.#pool.release("read", session, true);
     }
   }
 
-  async #sendQueued(how: number, request: Request, signal?: AbortSignal): Promise<Buffer> {
-    const session = this.calls.take() ?? (await this.calls.acquire(signal));
-    const answer = this.closed ? Promise.reject(closed()) : session.request(how | SHARED, request, signal);
-    return await this.#releaseAfter(session, answer);
+  /** @internal A transaction frees its session when it is aborted or forgotten, and leaves the single reads to the loop's body. */
+  protected async *read(request: Request, signal?: AbortSignal): AsyncGenerator<Buffer> {
+    const tx = await this.transaction({ mode: "read", signal });
+    try {
+      yield* tx.read(request);
+    } finally {
+      await tx.rollback();
+    }
   }
 
-  async #releaseAfter(session: library.Session, answer: Promise<Buffer>): Promise<Buffer> {
+  async #sendQueued(kind: Kind, how: number, request: Request, signal?: AbortSignal): Promise<Buffer> {
+    const session = this.#pool.take(kind) ?? (await this.#pool.acquire(kind, signal));
+    const answer = this.closed ? Promise.reject(closed()) : session.request(how | SHARED, request, signal);
+    return await this.#releaseAfter(kind, session, answer);
+  }
+
+  async #releaseAfter(kind: Kind, session: Session, answer: Promise<Buffer>): Promise<Buffer> {
     try {
       return await answer;
     } finally {
-      this.calls.release(session, true);
+      this.#pool.release(kind, session, true);
     }
   }
 }

@@ -1,15 +1,22 @@
 // The adapter for Drizzle.
 
+import "./placement.js";
 import { readFileSync } from "node:fs";
 import * as orm from "drizzle-orm";
 import type { BatchItem, BatchResponse } from "drizzle-orm/batch";
 import { type MigrationConfig, readMigrationFiles } from "drizzle-orm/migrator";
 import * as core from "drizzle-orm/sqlite-core";
-import { type Client, checkClient, type Executor, type ModeOrOptions } from "./client.js";
+import { type Client, checkClient } from "./client.js";
 import { checkKeys } from "./errors.js";
+import type { Executor } from "./executor.js";
 import { type InArgs, type InStatement, quoted, type ResultSet, type RowMode } from "./format.js";
 import { missing, type Recorded, type SkippedMigrations } from "./journal.js";
 import { Level } from "./nesting.js";
+import type { ModeOrOptions } from "./transaction.js";
+import { turn } from "./waiting.js";
+
+/** So many values are mapped in one turn of the event loop. */
+const VALUES_PER_TURN = 5000;
 
 type Schema = Record<string, unknown>;
 type Tables<S extends Schema> = orm.ExtractTablesWithRelations<S>;
@@ -36,6 +43,7 @@ class Query extends core.SQLitePreparedQuery<core.PreparedQueryConfig & { type: 
   readonly #fields: Preparation[1];
   readonly #mapRows: Preparation[4];
   readonly rowMode: RowMode;
+  readonly returnsAll: boolean;
 
   constructor(
     private readonly executor: Target,
@@ -46,6 +54,7 @@ class Query extends core.SQLitePreparedQuery<core.PreparedQueryConfig & { type: 
     this.#fields = fields;
     this.#mapRows = mapRows;
     this.rowMode = fields || mapRows ? "array" : "object";
+    this.returnsAll = method === "all";
   }
 
   run(placeholders?: Placeholders): Promise<Result> {
@@ -53,7 +62,19 @@ class Query extends core.SQLitePreparedQuery<core.PreparedQueryConfig & { type: 
   }
 
   async all(placeholders?: Placeholders): Promise<unknown> {
-    return this.mapAllResult(await this.run(placeholders));
+    return await this.mapInSlices(await this.run(placeholders));
+  }
+
+  /** Like `mapAllResult`, but lets the event loop run in a long result. */
+  async mapInSlices(result: Result): Promise<unknown> {
+    const step = Math.ceil(VALUES_PER_TURN / result.columns.length);
+    if (result.rows.length <= step) return this.mapAllResult(result);
+    const mapped: unknown[] = [];
+    for (let at = 0; at < result.rows.length; at += step) {
+      mapped.push(...(this.mapAllResult({ ...result, rows: result.rows.slice(at, at + step) }) as unknown[]));
+      await turn();
+    }
+    return mapped;
   }
 
   async get(placeholders?: Placeholders): Promise<unknown> {
@@ -159,8 +180,12 @@ export class DqlitepyDatabase<S extends Schema = Record<string, never>> extends 
       const rowMode = it instanceof Query ? it.rowMode : it.getQuery().method === "values" ? "array" : "object";
       return { sql, args: params as InArgs, rowMode };
     });
-    const results = await this.$client.batch(statements);
-    return results.map((result, at) => prepared[at]?.mapResult(result, true)) as BatchResponse<T>;
+    const mapped: unknown[] = [];
+    for (const [at, result] of (await this.$client.batch(statements)).entries()) {
+      const query = prepared[at];
+      mapped.push(query instanceof Query && query.returnsAll ? await query.mapInSlices(result) : query?.mapResult(result, true));
+    }
+    return mapped as BatchResponse<T>;
   }
 
   /** Like `transaction`, but repeats a lost transaction as the client's `runTransaction` does. */

@@ -26,6 +26,7 @@ export class DatabaseError extends Error {
 }
 
 export const misuse = (message: string) => new DatabaseError(message, "DQLITEPY_MISUSE", 4);
+export const closed = () => misuse("the client is closed; nothing has run");
 
 /** Refuses what types cannot prevent in JavaScript: a misspelt option would otherwise be ignored. */
 export function checkKeys(given: object, ...known: string[]): void {
@@ -36,4 +37,15 @@ export function checkKeys(given: object, ...known: string[]): void {
 
 export function checkChoice(name: string, given: unknown, known: readonly unknown[]): void {
   if (!known.includes(given)) throw new TypeError(`${name} must be one of ${known.join(", ")}, not ${String(given)}`);
+}
+
+/** The library would read a text only up to its first NUL. */
+export function checkText(name: string, given: unknown): void {
+  if (typeof given !== "string" || given.includes("\0")) throw new TypeError(`${name} must be a string without NUL`);
+}
+
+/** A timer of Node.js takes no longer time. */
+export function checkMilliseconds(name: string, given: number): void {
+  if (!Number.isInteger(given) || given < 0 || given >= 2 ** 31)
+    throw new RangeError(`${name} must be an integer from 0 to 2^31 - 1`);
 }

@@ -1,6 +1,8 @@
 // Writes requests and reads answers (docs/reference/requests.md).
 
+import { types } from "node:util";
 import { checkChoice, checkKeys } from "./errors.js";
+import { turn } from "./waiting.js";
 
 export type Value = null | number | bigint | string | Buffer;
 export type InValue = Value | boolean | Uint8Array | ArrayBuffer;
@@ -23,11 +25,15 @@ export interface ResultSet<R = Row> {
 const [NAME, INTEGER, FLOAT, TEXT, BLOB, NULL, ISO8601] = [0, 1, 2, 3, 4, 5, 10];
 const [CHANGES_KNOWN, HAS_ROWID] = [1, 2];
 const WORD = 2 ** 32;
+/** So many bytes of an answer are read in one turn of the event loop. */
+const SLICE_SIZE = 64 * 1024;
 
 /** Holds a copy of the statements, so the caller may change its values while the call waits for a session. */
 export class Request {
   bytes = Buffer.allocUnsafe(256);
   size = 0;
+  /** The text of the last statement. */
+  sql = "";
   readonly rowModes: RowMode[] = [];
 
   constructor(statements: readonly InStatement[]) {
@@ -40,6 +46,7 @@ export class Request {
     if (typeof sql !== "string") throw new TypeError("the SQL must be a string");
     checkChoice("rowMode", rowMode, ["object", "array"]);
     this.rowModes.push(rowMode);
+    this.sql = sql;
     this.#string(sql);
     if (Array.isArray(args)) {
       this.#count(args.length);
@@ -79,7 +86,7 @@ export class Request {
       if (BigInt.asIntN(64, value) !== value) throw new RangeError("SQLite's integers have 64 bits");
       this.#type(INTEGER);
       this.size = this.bytes.writeBigInt64LE(value, this.size);
-    } else if (value instanceof ArrayBuffer) {
+    } else if (types.isArrayBuffer(value)) {
       this.#value(new Uint8Array(value));
     } else if (ArrayBuffer.isView(value)) {
       this.#type(BLOB);
@@ -122,16 +129,41 @@ export class Request {
 /** Recent column names by a hash of their bytes. A new string is slow to make, and slow as a key. */
 const names: string[] = Array(256).fill("");
 
-export class Answer {
+/** Reads a short answer at once, and a long one over several turns of the event loop. The caller chooses R to suit `rowMode`. */
+export function readResult<R>(bytes: Buffer, intMode: IntMode, rowMode?: RowMode): ResultSet<R> | Promise<ResultSet<R>> {
+  if (bytes.length > SLICE_SIZE) return readResults<R>(bytes, intMode, [rowMode]).then(([result]) => result as ResultSet<R>);
+  const answer = new Answer(bytes, intMode);
+  const result = answer.head<R>();
+  answer.addRows(result, rowMode);
+  return result;
+}
+
+export async function readResults<R>(
+  bytes: Buffer,
+  intMode: IntMode,
+  rowModes: (RowMode | undefined)[],
+): Promise<ResultSet<R>[]> {
+  const [answer, results] = [new Answer(bytes, intMode), [] as ResultSet<R>[]];
+  for (const rowMode of rowModes) {
+    const result = answer.head<R>();
+    while (!answer.addRows(result, rowMode)) await turn();
+    results.push(result);
+  }
+  return results;
+}
+
+class Answer {
   #at = 0;
+  #sliceEnd = SLICE_SIZE;
+  #rowsLeft = 0;
 
   constructor(
     private readonly bytes: Buffer,
     private readonly intMode: IntMode,
   ) {}
 
-  /** Returns the next result. The caller chooses R to suit `rowMode`. */
-  result<R>(rowMode: RowMode | undefined): ResultSet<R> {
+  /** Returns the next result, still without its rows. */
+  head<R>(): ResultSet<R> {
     const { bytes } = this;
     const start = this.#skip(32);
     const flags = bytes.readUInt32LE(start + 28);
@@ -140,10 +172,20 @@ export class Answer {
       columns.push(this.#name());
       this.#skipString(); // the declared type
     }
+    this.#rowsLeft = this.#number(start + 16);
+    return {
+      columns,
+      rows: [],
+      rowsAffected: flags & CHANGES_KNOWN ? this.#number(start + 8) : -1,
+      lastInsertRowid: flags & HAS_ROWID ? bytes.readBigInt64LE(start) : undefined,
+    };
+  }
+
+  /** Returns false at the end of a slice, after which the caller calls again. */
+  addRows({ columns, rows }: ResultSet<unknown>, rowMode: RowMode | undefined): boolean {
     // Assigning to a new object would take a column "__proto__" for its prototype.
     const blank = columns.includes("__proto__") ? Object.fromEntries(columns.map((name) => [name, null])) : undefined;
-    const rows: unknown[] = [];
-    for (let left = this.#number(start + 16); left > 0; left--) {
+    for (; this.#rowsLeft > 0 && this.#at <= this.#sliceEnd; this.#rowsLeft--) {
       if (rowMode === "array") {
         rows.push(columns.map(() => this.#value()));
       } else {
@@ -152,12 +194,9 @@ export class Answer {
         rows.push(row);
       }
     }
-    return {
-      columns,
-      rows: rows as R[],
-      rowsAffected: flags & CHANGES_KNOWN ? this.#number(start + 8) : -1,
-      lastInsertRowid: flags & HAS_ROWID ? bytes.readBigInt64LE(start) : undefined,
-    };
+    if (this.#at <= this.#sliceEnd) return true;
+    this.#sliceEnd = this.#at + SLICE_SIZE;
+    return false;
   }
 
   #value(): Value {

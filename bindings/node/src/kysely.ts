@@ -1,9 +1,12 @@
 // The dialect for Kysely.
 
+import "./placement.js";
 import * as kysely from "kysely";
-import { type Client, checkClient, type Executor, type Transaction, type TransactionMode } from "./client.js";
+import { type Client, checkClient } from "./client.js";
 import { misuse } from "./errors.js";
+import type { Executor } from "./executor.js";
 import { type InArgs, quoted } from "./format.js";
+import type { Transaction, TransactionMode } from "./transaction.js";
 
 /** Holds a session only during a transaction. Each use gets a new object. */
 class Connection implements kysely.DatabaseConnection {
@@ -19,8 +22,7 @@ class Connection implements kysely.DatabaseConnection {
   async executeQuery<R>(query: kysely.CompiledQuery, options?: { signal?: AbortSignal }): Promise<kysely.QueryResult<R>> {
     // Kysely's inflightQueryAbortStrategy decides whether the signal cancels the statement.
     this.#running = options?.signal && new AbortController();
-    const executor = this.lent ?? this.own ?? this.client;
-    const result = await executor.execute<R>(query.sql, query.parameters as InArgs, { signal: this.#running?.signal });
+    const result = await this.#executor.execute<R>(query.sql, query.parameters as InArgs, { signal: this.#running?.signal });
     const numAffectedRows = result.rowsAffected < 0 ? undefined : BigInt(result.rowsAffected);
     return { rows: result.rows, insertId: result.lastInsertRowid, numAffectedRows };
   }
@@ -29,8 +31,18 @@ class Connection implements kysely.DatabaseConnection {
     this.#running?.abort();
   }
 
-  streamQuery(): never {
-    throw misuse("this dialect does not stream: read the rows in pages");
+  async *streamQuery<R>(query: kysely.CompiledQuery, chunkSize = 100): AsyncGenerator<kysely.QueryResult<R>> {
+    let rows: R[] = [];
+    for await (const row of this.#executor.iterate<R>(query.sql, query.parameters as InArgs)) {
+      if (rows.push(row) < chunkSize) continue;
+      yield { rows };
+      rows = [];
+    }
+    if (rows.length > 0) yield { rows };
+  }
+
+  get #executor(): Executor {
+    return this.lent ?? this.own ?? this.client;
   }
 }
 

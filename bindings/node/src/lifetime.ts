@@ -1,23 +1,23 @@
-// Opens clients, and stops their nodes when the process ends.
+// Opens clients, and stops their nodes.
 
-import { constants } from "node:os";
-import { isMainThread } from "node:worker_threads";
-import { type CallOptions, Client } from "./client.js";
-import { checkChoice, checkKeys, misuse } from "./errors.js";
-import { Answer, type InStatement, type IntMode, Request } from "./format.js";
-import { absoluteUri, RUN, Session, stopNodes, stopNodesNow, type UsedCluster } from "./library.js";
-import { Pool } from "./pool.js";
+import { Client } from "./client.js";
+import { checkChoice, checkKeys, checkText, misuse } from "./errors.js";
+import type { CallOptions } from "./executor.js";
+import { watchExit } from "./exit.js";
+import type { IntMode } from "./format.js";
+import { absoluteUri, stopNodes } from "./library.js";
+import { type Setting, Source } from "./source.js";
 
 export interface OpenOptions extends CallOptions {
   /** Are set in each session before its first statement, such as `{ recursive_triggers: true }`. */
   pragmas?: Readonly<Record<string, string | number | boolean>>;
   /** Default: "auto". */
   intMode?: IntMode;
-  /** How many single calls, and how many transactions, run at once. Others wait for their turn. Default: 16. */
+  /** How many reads, writes, reading transactions and other transactions run at once, each. Others wait. Default: 16. */
   concurrency?: number;
 }
 
-const clients = new Map<Client, Pool[]>();
+const clients = new Set<Client>();
 const starts = new Set<Promise<unknown>>();
 let stopping: Promise<void> | undefined;
 let watchesExit = false;
@@ -30,23 +30,15 @@ export async function open(uri: string, options: OpenOptions = {}): Promise<Clie
   const { pragmas = {}, intMode = "auto", concurrency = 16, signal } = options;
   checkChoice("intMode", intMode, ["auto", "bigint"]);
   if (!Number.isInteger(concurrency) || concurrency < 1) throw new RangeError("concurrency must be an integer above 0");
-  if (typeof uri !== "string" || uri.includes("\0")) throw new TypeError("the URI must be a string without NUL");
+  checkText("the URI", uri);
   const [place, settings] = [absoluteUri(uri), Object.entries(pragmas).map(setting)];
   if (stopping) throw misuse("shutdown is under way");
-  watchExit();
-  const cluster: UsedCluster = {};
-  const connect = (signal?: AbortSignal) => openSession(place, cluster, settings, signal);
-  const [calls, transactions] = [new Pool(concurrency, connect), new Pool(concurrency, connect)];
-  const client: Client = new Client(intMode, calls, transactions, () => clients.delete(client));
-  const start = Session.open(place, cluster, signal).then((session) => session.close());
-  clients.set(client, [calls, transactions]);
+  if (!watchesExit) watchExit(() => clients.forEach((client) => void client.closeNow()));
+  watchesExit = true;
+  const start = Source.open(place, settings, signal).then((source) => new Client(intMode, concurrency, source, clients));
   starts.add(start);
   try {
-    await start;
-    return client;
-  } catch (error) {
-    clients.delete(client);
-    throw error;
+    return await start;
   } finally {
     starts.delete(start);
   }
@@ -54,7 +46,9 @@ export async function open(uri: string, options: OpenOptions = {}): Promise<Clie
 
 /** Closes all clients, hands the leadership over, and stops the process's nodes. A later `open` starts its node again. */
 export function shutdown(): Promise<void> {
-  stopping ??= Promise.allSettled([...starts, ...[...clients.keys()].map((client) => client.close())])
+  const closeAll = () => [...clients].map((client) => client.close());
+  stopping ??= Promise.allSettled([...starts, ...closeAll()])
+    .then(() => Promise.allSettled(closeAll()))
     .then(stopNodes)
     .finally(() => {
       stopping = undefined;
@@ -62,54 +56,9 @@ export function shutdown(): Promise<void> {
   return stopping;
 }
 
-function setting([name, value]: [string, unknown]): [name: string, sql: string] {
+function setting([name, value]: [string, unknown]): Setting {
   if (!/^\w+$/.test(name) || !["string", "number", "boolean"].includes(typeof value)) {
     throw new TypeError(`the PRAGMA ${name} needs a plain name, and a string, a number or a boolean`);
   }
   return [name, `PRAGMA ${name} = '${String(typeof value === "boolean" ? Number(value) : value).replaceAll("'", "''")}'`];
-}
-
-async function openSession(
-  uri: string,
-  cluster: UsedCluster,
-  settings: [string, string][],
-  signal?: AbortSignal,
-): Promise<Session> {
-  const session = await Session.open(uri, cluster, signal);
-  const run = async (statement: InStatement) =>
-    new Answer(await session.request(RUN, new Request([statement]), signal), "auto").result("array").rows;
-  try {
-    for (const [name, sql] of settings) {
-      // SQLite ignores a PRAGMA that it does not know.
-      const found = await run({ sql: "SELECT 1 FROM pragma_pragma_list WHERE name = lower(?)", args: [name] });
-      if (found.length === 0) throw misuse(`there is no PRAGMA ${name}`);
-      await run(sql);
-    }
-    return session;
-  } catch (error) {
-    await session.close();
-    throw error;
-  }
-}
-
-/**
- * Hands the leadership over when the process ends. The library does so at exit, but Node.js runs no exit handlers after a
- * signal that has no listener.
- */
-function watchExit(): void {
-  if (watchesExit) return;
-  watchesExit = true;
-  // No transaction can continue, so the handover must not wait for one.
-  const closeSessions = () => [...clients.values()].flat().forEach((pool) => void pool.closeNow());
-  process.on("exit", closeSessions);
-  for (const signal of isMainThread ? (["SIGINT", "SIGTERM"] as const) : []) {
-    // This listener runs first and only once, so it is already removed when other packages count the signal's listeners.
-    process.prependOnceListener(signal, () => {
-      if (process.listenerCount(signal) > 0) return;
-      closeSessions();
-      stopNodesNow();
-      process.kill(process.pid, signal);
-      process.exit(128 + constants.signals[signal]); // a container's first process survives its own signal
-    });
-  }
 }

@@ -3,8 +3,8 @@
 // Savepoints form a stack. If two of them overlapped, the rollback of one would also undo the other's writes, and those of the parent.
 
 import { AsyncLocalStorage } from "node:async_hooks";
-import type { Executor } from "./client.js";
 import { misuse } from "./errors.js";
+import type { Executor } from "./executor.js";
 import type { InStatement, ResultSet } from "./format.js";
 
 /** The nested transactions within whose functions the caller runs, the innermost first. They may belong to several transactions. */
@@ -22,23 +22,67 @@ async function within<T>(level: Level, work: (level: Level) => Promise<T>): Prom
   }
 }
 
+const STALL_SECONDS = 10;
+const STALLED =
+  `the call has waited for a nested transaction that has run no statement for ${STALL_SECONDS} s, and may itself wait for the call; ` +
+  "nothing has run. What to do: await the call before that transaction begins, or make it from within its function";
+
+/**
+ * Fails the waiting calls of a transaction that makes no progress, because it holds the whole cluster's write lock. A nested
+ * function may await a call that waits for that function's end, and JavaScript does not tell who awaits a promise.
+ */
+class Progress {
+  readonly #failures = new Set<() => void>();
+  #running = 0;
+  #timer?: NodeJS.Timeout;
+
+  async during<T>(statement: Promise<T>): Promise<T> {
+    this.#running++;
+    this.#restart();
+    try {
+      return await statement;
+    } finally {
+      this.#running--;
+      this.#restart();
+    }
+  }
+
+  /** Returns a function that removes `fail`. */
+  onStall(fail: () => void): () => void {
+    // Further calls are no progress.
+    if (this.#failures.add(fail).size === 1) this.#restart();
+    return () => {
+      if (this.#failures.delete(fail) && this.#failures.size === 0) this.#restart();
+    };
+  }
+
+  #restart(): void {
+    clearTimeout(this.#timer);
+    if (this.#running > 0 || this.#failures.size === 0) return;
+    this.#timer = setTimeout(() => this.#failures.forEach((fail) => void fail()), STALL_SECONDS * 1000);
+  }
+}
+
 /** A transaction, or a nested one. */
 export class Level {
   readonly depth: number;
   #hasEnded = false;
   /** The nested transaction that has the turn. */
   #child?: Level;
-  readonly #waiting: (() => void)[] = [];
+  /** Starts the calls that wait for their turn, oldest first. */
+  readonly #waiting = new Set<() => void>();
+  readonly #progress: Progress;
 
   constructor(
     private readonly executor: Executor,
     private readonly parent?: Level,
   ) {
     this.depth = parent ? parent.depth + 1 : 0;
+    this.#progress = parent ? parent.#progress : new Progress();
   }
 
   execute(statement: InStatement): Promise<ResultSet<unknown>> {
-    return this.#ofCaller().#inTurn(() => this.executor.execute(statement));
+    return this.#ofCaller().#inTurn(() => this.#progress.during(this.executor.execute(statement)));
   }
 
   /** Runs `work` inside a savepoint. Meanwhile only the calls from within `work` run. */
@@ -50,27 +94,31 @@ export class Level {
         return await parent.#child.#inSavepoint(work);
       } finally {
         parent.#child = undefined;
-        while (!parent.#child && parent.#waiting.length > 0) parent.#waiting.shift()?.();
+        for (const resume of parent.#waiting) {
+          if (parent.#child) break;
+          resume();
+        }
       }
     });
   }
 
   /** Waits for the calls that were made until now, so that a commit contains no half of a nested transaction. Later ones fail. */
   end(): Promise<void> {
-    return this.#inTurn(async () => {
+    const end = async () => {
       this.#hasEnded = true;
-    });
+    };
+    return this.#inTurn(end, false);
   }
 
   async #inSavepoint<T>(work: (level: Level) => Promise<T>): Promise<T> {
     const name = `drizzle_${this.depth}`;
-    await this.executor.execute(`SAVEPOINT ${name}`);
+    await this.#progress.during(this.executor.execute(`SAVEPOINT ${name}`));
     try {
       const result = await within(this, work).finally(() => this.end());
-      await this.executor.execute(`RELEASE ${name}`);
+      await this.#progress.during(this.executor.execute(`RELEASE ${name}`));
       return result;
     } catch (error) {
-      await this.executor.executeMultiple(`ROLLBACK TO ${name}; RELEASE ${name}`);
+      await this.#progress.during(this.executor.executeMultiple(`ROLLBACK TO ${name}; RELEASE ${name}`));
       throw error;
     }
   }
@@ -86,11 +134,21 @@ export class Level {
   }
 
   /** A statement keeps the turn only while it is submitted, because the session runs its requests in order. */
-  #inTurn<T>(start: () => Promise<T>): Promise<T> {
+  #inTurn<T>(start: () => Promise<T>, mayStall = true): Promise<T> {
     const checked = async () => {
       if (this.#hasEnded) throw misuse("the transaction has ended; nothing has run");
       return await start();
     };
-    return this.#child ? new Promise((resolve) => this.#waiting.push(() => resolve(checked()))) : checked();
+    if (!this.#child) return checked();
+    return new Promise((resolve) => {
+      const leave = (outcome: () => Promise<T>) => {
+        this.#waiting.delete(resume);
+        forget?.();
+        resolve(outcome());
+      };
+      const resume = () => leave(checked);
+      const forget = mayStall ? this.#progress.onStall(() => leave(() => Promise.reject(misuse(STALLED)))) : undefined;
+      this.#waiting.add(resume);
+    });
   }
 }

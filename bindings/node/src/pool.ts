@@ -1,64 +1,102 @@
 // Lends sessions, each to one caller at a time.
 
-import { misuse } from "./errors.js";
-import { onAbort, type Session } from "./library.js";
+import { closed } from "./errors.js";
+import type { Session } from "./session.js";
+import { onAbort } from "./waiting.js";
 
-export const closed = () => misuse("the client is closed; nothing has run");
+/** Each kind of call takes its own turns, so that neither a read nor the write lock's holder queues behind waiting writers. */
+export type Kind = "read" | "write" | "readTransaction" | "writeTransaction";
 
 type Waiter = { resolve: () => void; reject: (reason: unknown) => void };
 
-export class Pool {
-  readonly #all = new Set<Session>();
-  readonly #idle: Session[] = [];
+/** Admits a number of callers at once, in the order of their arrival. */
+class Turns {
   /** The callers that wait for a turn, oldest first. */
   readonly #waiting = new Set<Waiter>();
   /** Points at the oldest waiter. A new iterator would skip all deleted entries again, which takes quadratic time. */
   #line = this.#waiting.values();
+
+  constructor(private free: number) {}
+
+  take(): boolean {
+    if (this.free === 0) return false;
+    this.free--;
+    return true;
+  }
+
+  async wait(signal?: AbortSignal): Promise<void> {
+    let forget: (() => void) | undefined;
+    await new Promise<void>((resolve, reject) => {
+      const waiter = { resolve, reject };
+      // An iterator that does not advance keeps the set's old tables alive.
+      if (this.#waiting.size === 0) this.#line = this.#waiting.values();
+      this.#waiting.add(waiter);
+      forget = onAbort(signal, () => this.#waiting.delete(waiter) && reject(signal?.reason));
+    }).finally(() => forget?.());
+  }
+
+  pass(): void {
+    if (this.#waiting.size === 0) {
+      this.free++;
+      return;
+    }
+    const oldest = this.#line.next().value as Waiter;
+    this.#waiting.delete(oldest);
+    oldest.resolve();
+  }
+
+  close(): void {
+    for (const { reject } of this.#waiting) reject(closed());
+    this.#waiting.clear();
+  }
+}
+
+export class Pool {
+  readonly #all = new Set<Session>();
+  readonly #idle: Session[] = [];
   /** The sessions that are being opened or closed. */
   readonly #changes = new Set<Promise<unknown>>();
-  #freeTurns: number;
+  readonly #turns: Record<Kind, Turns>;
   #isClosed = false;
 
   constructor(
     size: number,
     private readonly open: (signal?: AbortSignal) => Promise<Session>,
   ) {
-    this.#freeTurns = size;
+    const turns = () => new Turns(size);
+    this.#turns = { read: turns(), write: turns(), readTransaction: turns(), writeTransaction: turns() };
   }
 
   /** Returns a session if that needs no wait. */
-  take(): Session | undefined {
-    if (this.#isClosed || this.#freeTurns === 0 || this.#idle.length === 0) return undefined;
-    this.#freeTurns--;
-    return this.#idle.pop();
+  take(kind: Kind): Session | undefined {
+    return !this.#isClosed && this.#idle.length > 0 && this.#turns[kind].take() ? this.#idle.pop() : undefined;
   }
 
-  async acquire(signal?: AbortSignal): Promise<Session> {
+  async acquire(kind: Kind, signal?: AbortSignal): Promise<Session> {
     signal?.throwIfAborted();
     if (this.#isClosed) throw closed();
-    if (this.#freeTurns > 0) this.#freeTurns--;
-    else await this.#waitForTurn(signal);
+    const turns = this.#turns[kind];
+    if (!turns.take()) await turns.wait(signal);
     try {
       if (this.#isClosed) throw closed();
       return this.#idle.pop() ?? (await this.#track(this.#add(signal)));
     } catch (error) {
-      this.#passTurn();
+      turns.pass();
       throw error;
     }
   }
 
   /** `isClean` says that the session has no transaction and no state of its last user. */
-  release(session: Session, isClean: boolean): void {
+  release(kind: Kind, session: Session, isClean: boolean): void {
     if (isClean && !session.hasLostSettings) this.#idle.push(session);
     else this.#discard(session);
-    this.#passTurn();
+    this.#turns[kind].pass();
   }
 
   /** Waits for the statements that are running. */
   async close(): Promise<void> {
     this.#isClosed = true;
-    for (const { reject } of this.#waiting) reject(closed());
-    this.#waiting.clear();
+    for (const turns of Object.values(this.#turns)) turns.close();
     do {
       for (const session of this.#all) this.#discard(session);
       await Promise.allSettled(this.#changes);
@@ -85,26 +123,5 @@ export class Pool {
     this.#changes.add(change);
     change.then(forget, forget);
     return change;
-  }
-
-  async #waitForTurn(signal?: AbortSignal): Promise<void> {
-    let forget: (() => void) | undefined;
-    await new Promise<void>((resolve, reject) => {
-      const waiter = { resolve, reject };
-      // An iterator that does not advance keeps the set's old tables alive.
-      if (this.#waiting.size === 0) this.#line = this.#waiting.values();
-      this.#waiting.add(waiter);
-      forget = onAbort(signal, () => this.#waiting.delete(waiter) && reject(signal?.reason));
-    }).finally(() => forget?.());
-  }
-
-  #passTurn(): void {
-    if (this.#waiting.size === 0) {
-      this.#freeTurns++;
-      return;
-    }
-    const oldest = this.#line.next().value as Waiter;
-    this.#waiting.delete(oldest);
-    oldest.resolve();
   }
 }

@@ -176,7 +176,53 @@ test("more transactions than sessions and threads all commit, also if they call 
   const add = async (tx: Executor) => insert(tx, (await stored(db)).length);
   await Promise.all(Array.from({ length: 40 }, () => db.runTransaction(add, { signal })));
   assert.deepEqual(await stored(db), [...Array(40).keys()]);
-  assert.equal(getEventListeners(signal, "abort").length, 1);
+  assert.equal(getEventListeners(signal, "abort").length, 0);
+});
+
+test("reads do not queue behind writes that wait for the lock", async () => {
+  const db = await withTable({ concurrency: 2 });
+  const holder = await db.transaction();
+  const writes = [1, 2, 3].flatMap((it) => [insert(db, it), db.runTransaction((tx) => insert(tx, -it))]);
+  const controller = new AbortController();
+  const aborted = db.execute("INSERT INTO t VALUES (9)", [], { signal: controller.signal });
+  const options = { signal: AbortSignal.timeout(60_000) };
+  for (const sql of ["SELECT a FROM t", "/* a read */ WITH u AS (SELECT * FROM t) SELECT a FROM u"]) {
+    assert.deepEqual((await db.execute(sql, [], options)).rows, []);
+  }
+  assert.deepEqual(await db.runTransaction(stored, { mode: "read", ...options }), []);
+  controller.abort();
+  await assert.rejects(aborted, { name: "AbortError" });
+  await Promise.all([holder.rollback(), ...writes]);
+  assert.deepEqual(await stored(db), [-3, -2, -1, 1, 2, 3]);
+});
+
+test("a call keeps nothing of its signal, and its transaction's signal nothing of the call", async () => {
+  const db = await fresh();
+  const { signal: lasting } = new AbortController();
+  const tx = await db.transaction({ mode: "read", signal: lasting });
+  const call = async (executor: Executor) => {
+    const signal = AbortSignal.any([new AbortController().signal]);
+    await executor.execute("SELECT 1", [], { signal });
+    return new WeakRef(signal);
+  };
+  const signals = [await call(db), await call(tx)];
+  for (let left = 100; signals.some((it) => it.deref()); left--) {
+    await setImmediate(assert.ok(left > 0));
+    gc?.();
+  }
+  await tx.rollback();
+  assert.deepEqual(getEventListeners(lasting, "abort"), []);
+});
+
+test("each of many names gets its own value", async () => {
+  const names = Array.from({ length: 1500 }, (_, at) => `n${at}`);
+  const args = { ...Object.fromEntries(names.map((name, at) => [name, at]).reverse()), ":n7": "exact" };
+  const { rows } = await (await fresh()).execute({
+    sql: `SELECT ${names.map((it) => `:${it}`)}, :n1, @n7`,
+    args,
+    rowMode: "array",
+  });
+  assert.deepEqual(rows, [[...names.map((_, at) => (at === 7 ? "exact" : at)), 1, 7]]);
 });
 
 test("a signal ends a call before it begins, while it waits and while it runs", async () => {
@@ -196,7 +242,7 @@ test("a signal ends a call before it begins, while it waits and while it runs", 
     const options = { signal: controller.signal };
     const calls = [
       db.execute(ENDLESS, [], options),
-      db.execute("INSERT INTO t VALUES (1)", [], options),
+      db.execute("SELECT 1", [], options),
       db.runTransaction((tx) => insert(tx, 2).then(() => tx.execute(ENDLESS)), options),
       db.transaction(options),
     ];
@@ -243,6 +289,7 @@ test("close rolls back and fails waiting calls, and no session restarts the node
   await db.execute("CREATE TABLE t (a)");
   const tx = await db.transaction();
   await insert(tx, 1);
+  await stored(db); // leaves an idle session for the next call
   const [running, waiting] = [insert(db, 2), assert.rejects(insert(db, 3), MISUSE)];
   await setImmediate();
   await Promise.all([db.close(), running, waiting]);

@@ -142,6 +142,23 @@ test("calls from within a nested function of Drizzle belong to it, and later one
   assert.deepEqual(await column(db.$client, "SELECT id FROM owner"), [1, 2, 3]);
 });
 
+test("a call fails that waits for a nested function of Drizzle, which waits for the call", async (context) => {
+  const db = drizzle(await fresh());
+  await db.$client.batch(TABLES);
+  const wait = setTimeout;
+  context.mock.method(globalThis, "setTimeout", (expire: () => void) => wait(expire, 1));
+  await db.transaction(async (tx) => {
+    const add = (id: number) => tx.insert(owner).values({ id }).run();
+    const stuck = tx.transaction(() => add(1).then(() => outer));
+    const outer: Promise<unknown> = add(2);
+    assert.match(String(await stuck.catch(DatabaseError.find)), /may itself wait for the call; nothing has run/);
+    // A long statement is progress.
+    const slow = sql`WITH n AS (SELECT 1 UNION ALL SELECT 1 FROM n LIMIT 200000) SELECT count(*) FROM n`;
+    await Promise.all([tx.transaction(async (inner) => await inner.run(slow)), add(3)]);
+  });
+  assert.deepEqual(await column(db.$client, "SELECT id FROM owner"), [3]);
+});
+
 test("Drizzle's migrate names the skipped migrations, and its options apply or record them", async () => {
   const db = drizzle(await fresh());
   await db.$client.execute("CREATE TABLE ran (id)");

@@ -15,6 +15,7 @@ import pytest
 from support import ROOT, free_address, nodejs, wait_until
 from support.ancestors import cluster_id, record_ancestor
 from support.banks import run_bank
+from support.leased_service import check_service_outlives_leaders
 from support.lost_bases import check_repeats_after_lost_base
 from support.projects import project
 from support.seeds import chosen_seed
@@ -52,7 +53,7 @@ def test_the_lock_file_names_no_registry():
 
 
 @pytest.mark.every_case
-@pytest.mark.parametrize("name", ["client", "orms"])
+@pytest.mark.parametrize("name", ["client", "cluster", "orms", "rows"])
 def test_the_tests_in_typescript(app, tmp_path, name):
     assert re.search(
         r"# pass [1-9]", run("node", "--expose-gc", "--test-reporter=tap", app / f"dist/{name}.test.js", cwd=tmp_path)
@@ -99,6 +100,11 @@ def test_a_bank_outlives_its_leaders(app, tmp_path, orm, faults):
     print(run_bank(["env", "-C", tmp_path, "node", app / "dist/bank.js", orm], tmp_path, faults, chosen_seed(1)))
 
 
+@pytest.mark.long
+def test_a_service_outlives_its_leaders(app, tmp_path):
+    check_service_outlives_leaders(["node", app / "dist/service.js"], tmp_path)
+
+
 HOST = """
 import { open } from "dqlitepy";
 const db = await open(process.argv[1]);
@@ -110,6 +116,12 @@ ENDINGS = {
     "exit": ("process.exit(3)", 3),
     "exception": ("throw new Error()", 1),
     "SIGTERM": ("process.kill(process.pid, 'SIGTERM'); await new Promise(() => setInterval(() => {}, 1000))", -signal.SIGTERM),
+    "signal-exit": (
+        f"(await import('{nodejs.TOOLS}/signal-exit/dist/mjs/index.js')).onExit(() => {{}});"
+        "process.kill(process.pid, 'SIGTERM'); await new Promise(() => setInterval(() => {}, 1000))",
+        -signal.SIGTERM,
+    ),
+    "own log": ("(await import('dqlitepy')).setLog(() => {})", 0),
     "own listener": (
         "const tick = setInterval(() => {}, 1000); process.once('SIGTERM', async () => {"
         "await db.execute('SELECT 1'); process.exit(4) }); process.kill(process.pid, 'SIGTERM')",
@@ -152,8 +164,9 @@ def test_new_sessions_stay_with_the_cluster(app, address, tmp_path):
             client = stack.enter_context(subprocess.Popen(command, cwd=app, **PIPES))
             stack.callback(client.kill)
             assert client.stdout.readline() == b"1\n"
+            # A migration leaves the pool without a session.
+            assert outcome("db.runTransaction(tx => tx.execute('SELECT a FROM t'), 'migration')") == "shop"
         with project(tmp_path / "blog", address):
-            # Transactions have their own pool, which is still empty.
             assert "the wrong cluster answers" in outcome("db.runTransaction(tx => tx.execute('DELETE FROM t'))")
             record_ancestor(address, cluster_id(tmp_path / "shop"))
             assert outcome("db.runTransaction(tx => tx.execute('SELECT a FROM t'))") == "blog"
@@ -171,6 +184,27 @@ def test_a_process_ends_inside_a_transaction_and_hands_over(app, tmp_path, endin
         leader.stdin.close()
         assert leader.wait(120) == status
         assert tell(other, "await db.execute('CREATE TABLE t (a)')") == "done"
+
+
+LONELY = """
+import { open } from "dqlitepy";
+const db = await open(process.argv[1]);
+for (const call of [(it) => db.holdLease("job", it), (it) => db.leader(it), (it) => db.members(it)]) {
+  await call({ signal: AbortSignal.timeout(50) }).catch((error) => console.log(error.name));
+}
+console.log((await db.metrics()).startsWith("#"));
+for (let ms = 100, error = {}; !error.cause && ms < 60_000; ms *= 2) {
+  error = await db.ready({ signal: AbortSignal.timeout(ms) }).catch((it) => it);
+  if (error.cause) console.log(error.code, error.cause.name);
+}
+process.exit();
+"""
+
+
+def test_the_calls_about_the_cluster_end_without_a_leader(app, address, tmp_path):
+    uri = f"file:app.db?dir={tmp_path}/node&address={address}&cluster={address},{free_address()},{free_address()}"
+    printed = subprocess.check_output(["node", "--input-type=module", "-e", LONELY, uri], cwd=app, text=True, timeout=600)
+    assert printed.splitlines() == ["TimeoutError"] * 3 + ["true", "DQLITEPY_NOLEADER TimeoutError"]
 
 
 def test_an_unknown_outcome_is_not_repeated(app, tmp_path):
