@@ -140,7 +140,7 @@ pub unsafe extern "C" fn dqlitepy_rows_head(
                 // SAFETY: the caller's promise.
                 for (place, name) in unsafe { args::places(names, room, "names") }?
                     .iter_mut()
-                    .zip(part.names())
+                    .zip(part.names().iter())
                 {
                     place.write(name.as_ptr());
                 }

@@ -156,7 +156,7 @@ pub unsafe extern "C" fn dqlitepy_session_query_pickle(
             |(sql, out, size)| {
                 let rows = object::<SharedSession>(session)?.query(sql)?;
                 let mut pickle =
-                    rows.look(|part| Ok(Pickle::of_tuples(part.names().iter().map(|it| it.as_bytes()))))?;
+                    rows.look(|part| Ok(Pickle::of_tuples(part.names().iter().map(|it| it.to_bytes()))))?;
                 let mut next = Next::Row;
                 while next == Next::Row && pickle.is_whole() {
                     (_, next) = rows.fetch(usize::MAX, &mut |_, column, value| pickle.add_to_tuple(column, value))?;

@@ -2,7 +2,7 @@
 //! connection until its last part has arrived.
 
 use std::collections::VecDeque;
-use std::ffi::CString;
+use std::ffi::CStr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
@@ -325,7 +325,7 @@ impl ResultRows {
     }
 
     /// Returns the name of the column at `index`. The name stays valid as long as the query result exists.
-    pub(crate) fn name(part: &Part, index: i64) -> Result<&CString> {
+    pub(crate) fn name(part: &Part, index: i64) -> Result<&CStr> {
         let at = Self::column(part, index)?;
         part.names()
             .get(at)

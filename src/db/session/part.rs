@@ -1,19 +1,16 @@
 //! Buffers one message of a query's result rows (a *part*), so that the rows stay valid while the connection receives further
 //! data.
 
-use std::ffi::CString;
-
 use crate::client::Body;
-use crate::db::session::columns::Column;
+use crate::db::session::columns::{Column, Names};
 use crate::error::Error;
-use crate::memory;
 use crate::wire::{End, Malformed, Rows, Value};
 
 /// One message of result rows, with a cursor. Returned values borrow from it until the next message is loaded.
 #[derive(Default)]
 pub(crate) struct Part {
     body: Body,
-    names: Vec<CString>,
+    names: Names,
     /// Empty unless the first message has described the columns.
     descriptions: Vec<Column>,
     columns: usize,
@@ -72,9 +69,7 @@ impl Part {
         self.row.clear();
         // Every part repeats the names, which do not change within one result.
         if self.names.len() != self.columns {
-            // A name may be as long as the statement.
-            let names = rows.names().map(|name| memory::c_string(name, "the name of a column"));
-            self.names = memory::collect(names, "the names of columns")?;
+            self.names = Names::of(rows)?;
             if rows.descriptions().is_some() {
                 self.descriptions = Column::all_of(rows)?;
             }
@@ -114,7 +109,7 @@ impl Part {
         self.finished
     }
 
-    pub(crate) fn names(&self) -> &[CString] {
+    pub(crate) fn names(&self) -> &Names {
         &self.names
     }
 

@@ -117,7 +117,7 @@ impl Writer {
             self.put(&[0; HEAD], &[]);
             for (at, name) in part.names().iter().enumerate() {
                 let declared = part.descriptions().get(at).and_then(|it| it.declared_type.as_ref());
-                for text in [name.as_bytes(), declared.map_or(&[], |it| it.as_bytes())] {
+                for text in [name.to_bytes(), declared.map_or(&[], |it| it.as_bytes())] {
                     self.put(&size_of_bytes(text), text);
                 }
             }
