@@ -11,7 +11,7 @@ from contextlib import ExitStack, closing
 import libdqlitepy
 import pytest
 from libdqlitepy._library import Handle, lib
-from support import free_address
+from support import free_address, wait_until
 from support.metrics import metric_value
 from support.seeds import chosen_seed
 from support.sharing import Interpreter
@@ -86,6 +86,27 @@ def test_a_commit_before_each_read_does_not_end_the_attempts(connect):
         writer.execute("UPDATE other SET n = n + 1")
         assert db.execute(BY_KEY, (1,)).fetchall() == [(1,)]
     assert count("worker_reads") - before > 150
+
+
+def test_a_session_that_was_ended_connects_again_and_misses_no_commit(connect):
+    db = connect()
+    db.executescript(FILL.format(rows=10, a="i"))
+    with db.host.client() as client:
+
+        def sessions():
+            return {it.id for it in client.sessions().sessions if it.database == "test.db"}
+
+        def end_session():
+            wait_until(lambda: attempts_in(db, 50) == 50, 30)
+            (session,) = sessions()
+            client.end_session(session)
+            wait_until(lambda: not sessions(), 30)
+
+        end_session()
+        wait_until(lambda: db.execute(BY_KEY, (1,)).fetchall() == [(1,)] and sessions(), 30)
+        end_session()
+    connect().execute("UPDATE t SET a = 0")
+    assert db.execute(BY_KEY, (1,)).fetchall() == [(0,)]
 
 
 def test_an_attempt_survives_the_time_without_a_processor(tmp_path):

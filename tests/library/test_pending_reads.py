@@ -24,6 +24,16 @@ def is_answered_here(table):
     assert c.execute(f'SELECT n FROM {table} WHERE id = 1').fetchall()
     return attempts() > before
 """
+COLD_READER = """
+def answers(keys):
+    before = attempts()
+    assert all(c.execute('SELECT length(n) FROM cold WHERE rowid = ?', (it,)).fetchall() == [(3000,)] for it in keys)
+    return attempts() - before
+def has_pending():
+    names = 'dqlitepy_node_last_index', 'dqlitepy_node_applied_index'
+    last, applied = (it.split()[-1] for it in c.host.metrics().splitlines() if it.startswith(names))
+    return last != applied
+"""
 BOTH = "is_answered_here('calm'), is_answered_here('busy')"
 # Each write, and whether reads of the two tables pass it. Before the write, the pages of both are in SQLite's own cache.
 CASES = {
@@ -66,6 +76,27 @@ def test_a_read_waits_only_for_entries_that_touch_its_pages(slow_hosts, process)
 
     for name, (write, expected) in CASES.items():
         wait_until(lambda write=write, expected=expected: expected in beside(write), 60, name)
+
+
+def test_answers_beside_pending_entries_cost_no_credits(slow_hosts):
+    """Each of these reads needs a request for its page. The credits of a text would pay for about 30 of them."""
+    (hosts, disk), reads, tries = slow_hosts, 80, 5
+    reader, values = hosts.followers[0], ", ".join(["(zeroblob(3000))"] * (1 + reads * tries))
+    hosts.leader(f"c.executescript('CREATE TABLE cold (n); INSERT INTO cold VALUES {values}')")
+    reader(READER + COLD_READER)
+
+    def answers_beside_write(first):
+        disk.set(0)
+        wait_until(lambda: reader("answers([1] * 40)") == 40, 30)
+        disk.set(500)
+        hosts.leader.send("c.execute('UPDATE busy SET n = n + 1').rowcount")
+        wait_until(lambda: reader("has_pending()") or select.select([hosts.leader.channel], [], [], 0)[0], 30)
+        answers = reader(f"answers(range({first}, {first + reads}))")
+        hosts.leader.receive()
+        return answers
+
+    # On a busy machine the commit may come before the last read.
+    assert any(answers_beside_write(first) == reads for first in range(2, reads * tries, reads))
 
 
 def test_only_the_user_of_the_node_can_read_the_page_numbers(tmp_path):

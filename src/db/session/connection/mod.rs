@@ -46,8 +46,6 @@ const LONGEST_PAUSE: Duration = Duration::from_millis(100);
 /// The interval at which a connection renews its token. The search for a receipt starts at the token's log index, which must stay
 /// recent, because the members discard the receipts of old entries.
 const RENEW: Duration = Duration::from_secs(5);
-/// For so long, a worker may go on reading its own pages after the node has closed the connection.
-const BETWEEN_LOOKS: Duration = Duration::from_millis(1);
 /// A checksum of the node's offsets from UTC in each month from 1970 to 2037. SQLite maps all other years to these.
 const TIME_ZONE: &str = "WITH RECURSIVE months(at) AS (SELECT 0 UNION ALL SELECT at + 2600000 FROM months WHERE at < 2140000000) \
     SELECT sum((strftime('%s', at, 'unixepoch', 'localtime') - at) * (at / 2600000 + 1)) FROM months";
@@ -129,7 +127,6 @@ pub(super) struct WorkerState {
     pub(super) cluster: u64,
     /// The id of the database's change history, from the last answer to VERSION, and the time of that answer.
     pub(super) lineage: Option<(u64, Instant)>,
-    seen_open: Option<Instant>,
 }
 
 /// The node to which a connection leads, as far as attempts are concerned.
@@ -346,17 +343,12 @@ impl Connection {
         &mut self.live.worker
     }
 
-    /// Returns None if reads in the caller's process would not save requests, or if the node has ended the session.
-    pub(super) fn check_for_worker(&mut self, now: Instant) -> Option<WorkerTerms> {
+    /// Returns None if reads in the caller's process would not save requests.
+    pub(super) fn worker_terms(&self) -> Option<WorkerTerms> {
         let Beside::HostsNode(terms) = self.live.worker.beside else {
             return None;
         };
-        let conn = self.live.conn.as_ref().filter(|conn| !conn.lacks_shared_state())?;
-        let seen_open = &mut self.live.worker.seen_open;
-        if seen_open.is_none_or(|seen| now >= seen + BETWEEN_LOOKS) {
-            *seen_open = Some(conn.is_silent().then_some(now)?);
-        }
-        Some(terms)
+        (!self.live.conn.as_ref()?.lacks_shared_state()).then_some(terms)
     }
 
     pub(super) fn is_open(&self) -> bool {

@@ -159,7 +159,7 @@ pub(super) fn try_read(
     if let (Beside::Unknown { .. }, Effort::Usual { deadline }) = (connection.worker().beside, effort) {
         look_at_node(connection, target, deadline)?;
     }
-    let Some(terms) = connection.check_for_worker(began) else {
+    let Some(terms) = connection.worker_terms() else {
         return Ok(None);
     };
     let account = (hash::exact(target.database.as_bytes()), hash::kind(sql.as_bytes()));

@@ -17,8 +17,8 @@ use crate::page_cache::{ReadAhead, State};
 use crate::pages::{self, ANY_APPLIED, DatabaseKey, Field, HEADER_SIZE, PAGE_SIZE, Page, Pending};
 use crate::wire::{Request, Response};
 
-/// After this time a session asks for the version even if nothing was applied. Shared memory does not show that the node has closed
-/// the session's database.
+/// After this time a session asks for the version even if nothing was applied. Shared memory does not show that the node has ended
+/// the session. Until then the session reads only current pages that its process already has, because all others need a request.
 const LONGEST_TRUST: Duration = Duration::from_secs(1);
 
 /// The processor time for a statement, or for parsing a schema.

@@ -470,11 +470,6 @@ impl Conn {
         })
     }
 
-    /// Returns true if the node has neither closed the connection nor sent anything. Takes a system call.
-    pub fn is_silent(&self) -> bool {
-        self.filled.is_empty() && self.stream.speaks().is_none()
-    }
-
     /// Fails and drops the queued requests if the node has closed the connection or has sent unrequested data.
     fn check_silent(&mut self) -> Result<(), Broken> {
         // Seen before a byte was written, it is certain that the request did not run. What nobody has asked for, the last words
