@@ -1,6 +1,6 @@
 // Loads koffi and the C library.
 
-import koffi from "koffi";
+import koffi from "#koffi";
 import { libraryPath } from "./placement.js";
 
 function usesGlibc(): boolean {
