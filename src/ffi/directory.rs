@@ -141,7 +141,8 @@ pub unsafe extern "C" fn dqlitepy_directory_addresses(path: *const c_char, csv_o
 /// The list has the addresses of dqlitepy_directory_addresses. If the directory has a cluster id, the entry
 /// "member=NODE_ID@CLUSTER_ID" follows. With it a client accepts only that cluster, and one that a recovery has made of it. A leader
 /// without a cluster id, such as go-dqlite, must have that node as a member, or a follower with that cluster id.
-/// For a lone node, the entry "lock=PATH" follows too. With it a client refuses a copy of the directory while the original is stopped.
+/// The entry "lock=PATH" follows too. With it a client's calls fail with DQLITEPY_INVALID if that node answers while none runs in the
+/// directory, which is then a copy.
 ///
 /// @param path NUL-terminated UTF-8 path of a data directory, or of a file in the format of its cluster.yaml
 /// @param csv_out receives the list for dqlitepy_client_create or dqlitepy_session_open_addresses; NULL on failure. The caller

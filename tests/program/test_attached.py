@@ -175,6 +175,57 @@ def test_a_copy_of_a_directory_does_not_lead_to_the_original(origin, tmp_path, c
         assert app(COUNT) == attach(origin, member.dir)(COUNT) == 0
 
 
+@pytest.mark.parametrize("is_thorough", [False, pytest.param(True, marks=pytest.mark.long)])
+def test_a_command_refuses_a_copy_whose_member_runs(tmp_path, is_thorough):
+    write, refusal = ("app.db", "INSERT INTO t VALUES (1)"), "is a copy of the other. What to do: "
+    with servers(tmp_path / "cluster", 3) as cluster:
+        ok("--create", cluster.list, "app.db", "CREATE TABLE t (a)")
+        # One of them leads.
+        copies = [copy_of(it, it.label) for it in cluster.nodes]
+        for copy in copies:
+            assert refusal in fails(copy, *write)
+        member, copy = cluster.nodes[-1], copies[-1]
+        if is_thorough:
+            ok("backup", member.dir, "store")
+            ok("marker", "marker.db", "--database=app.db", "--dir", copy)
+            for words in (
+                [f"{copy}/cluster.yaml", *write],
+                ["marker.db", *write],
+                ["status", "--check", copy],
+                ["backup", copy, "other-store"],
+                ["restore", "--yes", copy, "store"],
+                ["delete", "--yes", copy, "app.db"],
+                ["remove", "--yes", copy, cluster.nodes[0].address],
+                ["transfer", copy],
+                ["sessions", copy],
+            ):
+                done = run(*words)
+                assert done.returncode != 0 and refusal in done.stdout + done.stderr, (words, done)
+        assert member.stop() == 0
+        ok(member.dir, *write)
+        if is_thorough:
+            whole = shutil.copytree(member.dir, "whole")
+            ok("move", "--yes", "--address", address := free_address(), member.dir)
+            member.spawn_command(PROGRAM, "serve", member.dir, "--address", address)
+            member.wait_for_log(f"{address} serves ")
+            assert refusal in fails(copy, *write)
+            assert "still" in fails("recover", "--yes", whole, "--address", free_address())
+        assert ok(member.dir, "app.db", "SELECT count(*) FROM t") == "1\n"
+
+
+@pytest.mark.parametrize("own", ["127.0.0.1", pytest.param("localhost", marks=pytest.mark.long)])
+def test_an_address_may_name_the_services_node_in_other_words(origin, server, own):
+    port = server.address.rpartition(":")[2]
+    server.address = f"{own}:{port}"
+    server.spawn_command(PROGRAM, "serve", "--service", server.dir, "--address", server.address)
+    ok("--create", server.address, "app.db", "CREATE TABLE t (a)")
+    server.wait_for_log(" serves ")
+    for address in (f"localhost:{port}", f"LocalHost:{port}", f"127.0.0.1:{port}", "localhost:0"):
+        assert attach(origin, server.dir, address=address)(COUNT) == 0
+    for address in (f"127.0.0.2:{port}", "localhost:1"):
+        refuses(origin, server.dir, f"its address is {server.address}, not", address=address)
+
+
 @pytest.mark.long
 def test_a_lone_directory_does_not_lead_to_its_running_copy(origin, server):
     start(server)

@@ -1,9 +1,22 @@
-//! Asks the kernel which process holds the flock on a file.
+//! Asks the kernel whether a process holds the flock on a file, and which.
 
 use std::fs::{self, File};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
+
+use crate::sys;
+
+/// Returns true if a process is seen to hold the lock. Does not try it, which could make that process fail to get it.
+pub fn is_held(path: &Path) -> bool {
+    // `holder` sees no other container, and `has_writer` needs leases.
+    File::open(path).is_ok_and(|file| sys::has_writer(&file)) || holder(path).is_some()
+}
+
+/// Takes a shared lock until the result is dropped. Returns None if a process holds the lock, or the file cannot be opened.
+pub fn share(path: &Path) -> Option<File> {
+    File::open(path).ok().filter(|file| file.try_lock_shared().is_ok())
+}
 
 /// Returns the id of the process that holds an exclusive flock on `path`. Returns None if there is none in this PID namespace.
 pub fn holder(path: &Path) -> Option<u32> {

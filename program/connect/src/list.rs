@@ -35,6 +35,12 @@ pub fn with_addresses(list: &str, addresses: &[&str]) -> String {
     [addresses, &ids].concat().join(",")
 }
 
+/// Returns a list that leads to the cluster even if it was made from a copy of a member's directory.
+pub fn accepting_copy(list: &str) -> String {
+    let kept: Vec<&str> = entries(list).filter(|entry| !entry.starts_with("lock=")).collect();
+    kept.join(",")
+}
+
 /// Returns true if a pin or a data directory's id says which cluster the list means.
 pub fn names_cluster(list: &str) -> bool {
     directory_id(list).is_some() || entries(list).any(|entry| entry.starts_with("cluster_id="))

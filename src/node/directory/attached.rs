@@ -10,6 +10,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use dqlitepy_common::directory::SERVICE_RECORD;
+use dqlitepy_os::flock;
 use parking_lot::Mutex;
 
 use crate::client::{Attachment, ClusterId, Introduction, Local, Membership, ReadIndex};
@@ -86,9 +87,11 @@ impl Stored {
 }
 
 fn check_address(dir: &Path, me: Entry, address: Option<&Address>) -> Result<Entry> {
-    let is_same = |given: &Address| match given.port() {
-        0 => Address::parse_peer(&me.address, "address").is_ok_and(|it| it.host() == given.host()),
-        _ => given.to_string() == me.address,
+    let is_same = |given: &Address| {
+        Address::parse_peer(&me.address, "address").is_ok_and(|own| match given.port() {
+            0 => is_same_place(&given.with_port(own.port()), &own),
+            _ => is_same_place(given, &own),
+        })
     };
     match address.filter(|it| !is_same(it)) {
         None => Ok(me),
@@ -99,6 +102,12 @@ fn check_address(dir: &Path, me: Entry, address: Option<&Address>) -> Result<Ent
             me.address
         ))),
     }
+}
+
+/// Resolves no name but `localhost`, because a look-up can block.
+fn is_same_place(a: &Address, b: &Address) -> bool {
+    let has_same_host = a.host().eq_ignore_ascii_case(&b.host());
+    (has_same_host && a.port() == b.port()) || a.on_loopback().iter().any(|it| b.on_loopback().contains(it))
 }
 
 fn may_be_copy(dir: &Path) -> Error {
@@ -203,7 +212,7 @@ impl AttachedNode {
 
     /// Takes the lock for a moment, which could make a start fail. So call it only if the node has just answered.
     fn is_unlocked(&self) -> bool {
-        File::open(self.dir.join(files::LOCK)).is_ok_and(|file| file.try_lock_shared().is_ok())
+        flock::share(&self.dir.join(files::LOCK)).is_some()
     }
 
     fn warn_of_other_version(&self, node: &Introduction) {

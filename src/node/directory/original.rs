@@ -9,7 +9,6 @@ use dqlitepy_os::flock;
 
 use crate::node::directory::claims::Claims;
 use crate::node::directory::files;
-use crate::sys;
 
 /// Returns true if a node runs in this very directory, or a service has run there since the host's boot.
 pub(super) fn is_proven(dir: &Path) -> bool {
@@ -18,10 +17,9 @@ pub(super) fn is_proven(dir: &Path) -> bool {
     has_service_run_in(dir) || (is_locked(dir) && !is_starting() && is_locked(dir))
 }
 
-/// Does not try the lock, which could make a start fail. `flock::holder` sees no other container, and `has_writer` needs leases.
 fn is_locked(dir: &Path) -> bool {
     let lock = dir.join(files::LOCK);
     // A copy of hard links shares the file, so its lock does not tell in which directory the node runs.
     let is_own = lock.metadata().is_ok_and(|it| it.nlink() == 1);
-    is_own && (File::open(&lock).is_ok_and(|file| sys::has_writer(&file)) || flock::holder(&lock).is_some())
+    is_own && flock::is_held(&lock)
 }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use dqlitepy_common::directory::resolve;
 use parking_lot::Mutex;
 
-use crate::client::{ClusterId, Expected, Identity, LoneLock, Membership, ask_unless_absent, introduce};
+use crate::client::{ClusterId, Expected, Identity, LockFile, Membership, ask_unless_absent, introduce};
 use crate::error::{Error, Result};
 use crate::fork::{Inherited, PerProcess};
 use crate::limits;
@@ -37,9 +37,8 @@ pub(crate) fn list(path: &Path) -> Result<String> {
     check_id_is_readable(dir)?;
     let mut entries = addresses(path)?;
     if let Some(membership) = membership(dir) {
-        let lock = resolve(dir).ok().filter(|_| entries.len() == 1);
         entries.push(membership.to_string());
-        entries.extend(lock.map(|dir| LoneLock(dir.join(files::LOCK)).to_string()));
+        entries.extend(resolve(dir).map(|dir| LockFile(dir.join(files::LOCK)).to_string()));
     }
     Ok(entries.join(","))
 }

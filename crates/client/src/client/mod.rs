@@ -18,7 +18,7 @@ pub use connection::stall::{ask_unless_absent, has_other_tls, is_absent, is_stal
 pub use connection::{Body, Broken, Conn, Incoming};
 pub use leader::connector::Connector;
 pub use leader::dialer::Local;
-pub use leader::expected::{Expected, LoneLock, Membership};
+pub use leader::expected::{Expected, LockFile, Membership};
 pub use leader::host_node::Attachment;
 pub use leader::inquirer::Opening;
 pub use leader::introduction::{Introduction, UPGRADE_ADVICE, introduce};

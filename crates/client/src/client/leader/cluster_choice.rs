@@ -12,7 +12,7 @@ use crate::client::connection::cluster_id::{ClusterId, Identity};
 use crate::client::connection::queries::Member;
 use crate::client::connection::stall::is_stalled;
 use crate::client::leader::dialer::Dialer;
-use crate::client::leader::expected::{Expected, FIRST, LoneLock, Membership, OTHER_CLUSTER};
+use crate::client::leader::expected::{Expected, FIRST, LockFile, Membership, OTHER_CLUSTER};
 use crate::client::leader::introduction::Introduction;
 use crate::client::leader::survey::{Report, Survey, survey};
 use crate::error::{Error, Result};
@@ -46,7 +46,7 @@ pub(super) fn parse_list(csv: &str) -> Result<(Vec<Address>, Option<ClusterId>, 
             false
         } else if entry.trim() == FOR_RESTORE || entry.trim().starts_with(USED) {
             false
-        } else if let Some(found) = LoneLock::parse(entry) {
+        } else if let Some(found) = LockFile::parse(entry) {
             lock = Some(found);
             false
         } else if let Some(member) = Membership::parse(entry).transpose()? {
@@ -64,7 +64,7 @@ pub(super) fn parse_list(csv: &str) -> Result<(Vec<Address>, Option<ClusterId>, 
         entries.push("");
     }
     let mut expected = match (expected, lock) {
-        (Some(member), Some(lock)) => Expected::Lone(member, lock),
+        (Some(member), Some(lock)) => Expected::Directory(member, lock),
         (None, Some(_)) => {
             return Err(Error::invalid(format!(
                 "the address list {csv:?} has lock= without member="
@@ -110,7 +110,6 @@ impl ClusterChoice {
         if let Some(identity) = &node.identity {
             self.expected.check(identity, None)?;
         }
-        self.expected.check_not_copy(node)?;
         match (self.pinned, node.cluster_id()) {
             (Some(pinned), Some(id)) if id != pinned => Err(Error::misuse(format!(
                 "belongs to the cluster {id}, not to the pinned cluster {pinned}"

@@ -16,6 +16,7 @@ use crate::client::connection::successor::{FindSuccessor, SilentLeader};
 use crate::client::connection::{Broken, Conn, before_fallback};
 use crate::client::leader::cluster_choice::{ClusterChoice, FOR_RESTORE, parse_list};
 use crate::client::leader::contacts::Contacts;
+use crate::client::leader::copy;
 use crate::client::leader::dialer::{Dialer, Local};
 use crate::client::leader::expected::Expected;
 use crate::client::leader::host_node::HostNode;
@@ -298,6 +299,9 @@ impl Connector {
                 .run(self.own_node().or(self.shared_node()), waiting),
         };
         let mut found = found.map(|found| self.known_successor(&found.address, waiting, deadline).unwrap_or(found));
+        if let Ok(found) = &found {
+            copy::refuse(&self.choice.expected, &self.dialer, found, deadline)?;
+        }
         if let Ok(Found { address, roster, .. }) = &mut found {
             self.note_leader(address);
             if let Some(roster) = roster.take() {

@@ -5,14 +5,12 @@
 
 use std::collections::HashMap;
 use std::fmt;
-use std::fs::File;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 
 use crate::client::connection::cluster_id::{ClusterId, Identity};
-use crate::client::leader::introduction::Introduction;
 use crate::error::{Error, Kind, Result};
 use crate::fork::PerProcess;
 
@@ -45,11 +43,11 @@ impl fmt::Display for Membership {
     }
 }
 
-/// The lock file of a lone node's directory. It displays as an entry of a client's address list.
+/// The lock file of a data directory. It displays as an entry of a client's address list.
 #[derive(Clone)]
-pub struct LoneLock(pub PathBuf);
+pub struct LockFile(pub PathBuf);
 
-impl LoneLock {
+impl LockFile {
     /// Returns None if the entry is of another kind.
     pub(super) fn parse(entry: &str) -> Option<Self> {
         let path = entry.trim().strip_prefix("lock=")?;
@@ -59,7 +57,7 @@ impl LoneLock {
     }
 }
 
-impl fmt::Display for LoneLock {
+impl fmt::Display for LockFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // The program takes a list with a slash for a path.
         let path = self.0.to_string_lossy().replace('%', "%25");
@@ -70,8 +68,8 @@ impl fmt::Display for LoneLock {
 #[derive(Clone)]
 pub enum Expected {
     Fixed(Option<Membership>),
-    /// Expects this node only while its directory is locked. A copy of a lone directory has the same ids, but other data.
-    Lone(Membership, LoneLock),
+    /// Like `Fixed`, with the lock by which `copy` tells the directory from a copy of it.
+    Directory(Membership, LockFile),
     /// Asks the directory, whose node may join a cluster at any time.
     Current(Arc<dyn Fn() -> Option<Membership> + Send + Sync>),
     /// While `stored` has no ids, expects the first cluster that this process has used under `key`.
@@ -85,7 +83,7 @@ impl Expected {
     pub(super) fn get(&self) -> Option<Membership> {
         match self {
             Self::Fixed(membership) => *membership,
-            Self::Lone(membership, _) => Some(*membership),
+            Self::Directory(membership, _) => Some(*membership),
             Self::Current(read) => read(),
             Self::OrFirst { stored, key } => stored.get().or_else(|| MET.get().lock().get(key).copied()),
         }
@@ -95,7 +93,7 @@ impl Expected {
     pub(super) fn equals(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Fixed(ours), Self::Fixed(theirs)) => ours == theirs,
-            (Self::Lone(ours, our_lock), Self::Lone(theirs, their_lock)) => {
+            (Self::Directory(ours, our_lock), Self::Directory(theirs, their_lock)) => {
                 ours == theirs && our_lock.0 == their_lock.0
             }
             (Self::Current(_), Self::Current(_)) | (Self::OrFirst { .. }, Self::OrFirst { .. }) => {
@@ -135,30 +133,11 @@ impl Expected {
         ))
     }
 
-    /// Fails if `node` has the ids of a lone directory in which no node runs.
-    pub(super) fn check_not_copy(&self, node: &Introduction) -> Result<()> {
-        let Self::Lone(own, LoneLock(lock)) = self else {
-            return Ok(());
-        };
-        let has_ids = node
-            .occupant()
-            .is_some_and(|it| (it.cluster, it.node) == (own.cluster, Some(own.node)));
-        // Closing the file ends the lock. A directory that has moved may still hold the running node.
-        if !has_ids || !File::open(lock).is_ok_and(|file| file.try_lock_shared().is_ok()) {
-            return Ok(());
-        }
-        Err(Error::misuse(format!(
-            "{OTHER_CLUSTER}: it has the ids of {}, whose own node is stopped, so one directory is a copy of the other. What to \
-             do: name the directory of the running node",
-            lock.parent().unwrap_or(lock).display()
-        )))
-    }
-
     /// Returns the error kind for a node of another cluster. The search for the leader continues only if the expected cluster can
     /// change.
     fn kind_of_refusal(&self) -> Kind {
         match self {
-            Self::Fixed(_) | Self::Lone(..) => Kind::Misuse,
+            Self::Fixed(_) | Self::Directory(..) => Kind::Misuse,
             Self::Current(_) => Kind::Internal,
             Self::OrFirst { stored, .. } => stored.kind_of_refusal(),
         }

@@ -5,6 +5,7 @@ mod binding;
 pub(super) mod cluster_choice;
 pub(super) mod connector;
 mod contacts;
+mod copy;
 pub(super) mod dialer;
 pub(super) mod expected;
 pub(super) mod host_node;
