@@ -2297,8 +2297,9 @@ int dqlitepy_watcher_open_request(dqlitepy_handle session,
  *   dqlitepy_session_interrupt end the wait.
  * @return DQLITEPY_OK or DQLITEPY_TIMEOUT (no new rows). The watcher continues after DQLITEPY_INTERRUPTED, after DQLITEPY_NOLEADER
  *   (no leader has answered for the session's timeout; at most 4 s later), and after an SQL error with SQLite's code 9 (the query
- *   takes longer than that timeout, or waits as long behind others). DQLITEPY_SHUTDOWN if the watcher was closed during the call. Any other error, such as another
- *   SQL error or the stop of the session's node, ends the watcher, and each later call returns it again
+ *   takes longer than that timeout, or waits as long behind others). DQLITEPY_SHUTDOWN if the watcher was closed during the call.
+ *   Any other error, such as another SQL error or the stop of the session's node, ends the watcher, and each later call
+ *   returns it again
  * @since 0.11.0
  */
 int dqlitepy_watcher_next(dqlitepy_handle watcher,

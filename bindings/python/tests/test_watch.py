@@ -4,7 +4,7 @@ import asyncio
 import datetime
 import os
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, contextmanager
 
 import pytest
 import sqlalchemy as sa
@@ -121,28 +121,37 @@ def test_a_poll_covers_the_reported_commits(reader, writer):
 ENDLESS = "WITH RECURSIVE endless(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM endless) SELECT count(*) FROM endless"
 
 
-def test_slow_watchers_delay_the_others_only_until_they_are_closed(node, database, writer):
-    good = writer.watch("SELECT n FROM t WHERE id = 1", timeout=0.01)
-    next(good)
-    slow = db.connect(node, database, timeout=60)
-    with ThreadPoolExecutor(5) as threads:
-        for _ in range(4):
+@contextmanager
+def endless_watchers(node, database, count):
+    with ThreadPoolExecutor(count) as threads, closing(db.connect(node, database, timeout=600)) as slow:
+        for _ in range(count):
             threads.submit(next, slow.watch(ENDLESS))
-        wait_until(lambda: running(node, "endless") == 4)
-        version = writer.database_version()
-        writer.execute("UPDATE t SET n = 0")
-        writer.wait_for_change(version)
-
-        def first_difference():
-            return next(rows for rows in good if rows != [(10,)])
-
-        waiting = threads.submit(first_difference)
-        slow.close()
-        try:
-            assert waiting.result(20) == [(0,)]
-        finally:
-            good.close()
+        wait_until(lambda: running(node, "endless") >= 4)
+        yield
     wait_until(lambda: running(node, "endless") == 0)
+
+
+def test_slow_watchers_do_not_hold_up_the_others(node, database, writer):
+    with ThreadPoolExecutor() as threads, endless_watchers(node, database, 4):
+        good = writer.watch("SELECT n FROM t WHERE id = 1")
+        assert threads.submit(good.poll).result(20) == [(10,)]
+        writer.execute("UPDATE t SET n = 0")
+        assert threads.submit(good.poll, 20).result(20) == [(0,)]
+        assert running(node, "endless") == 4
+
+
+@pytest.mark.long
+def test_behind_many_slow_watchers_a_poll_has_a_deadline_and_can_be_closed(node, database, writer):
+    with ThreadPoolExecutor() as threads, closing(db.connect(node, database, timeout=0.5)) as hasty:
+        late, closed = hasty.watch("SELECT count(*) FROM t"), writer.watch("SELECT 1")
+        with endless_watchers(node, database, 60):
+            waiting = threads.submit(list, closed)
+            with pytest.raises(db.OperationalError, match="has waited behind others"):
+                threads.submit(late.poll, 0.01).result(20)
+            closed.close()
+            assert waiting.result(20) == []
+        assert late.poll(60) == [(2,)]
+        wait_until(lambda: watcher_threads() <= 5)
 
 
 def test_a_query_that_outlasts_the_timeout_is_called_too_slow(node, database, writer):
@@ -312,7 +321,7 @@ def test_watchers_share_threads_and_can_be_closed_from_others(node, database, wr
     connections = [db.connect(node, database) for _ in range(10)]
     watchers = [it.watch("SELECT n FROM t") for it in connections]
     assert all(map(next, watchers))
-    assert 1 <= watcher_threads() <= 4
+    assert 1 <= watcher_threads() <= 5
     with ThreadPoolExecutor() as threads:
         ended, failed = threads.submit(list, watchers[0]), threads.submit(list, watchers[1])
         assert watchers[2].poll(0.05) is None

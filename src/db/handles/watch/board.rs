@@ -68,6 +68,7 @@ enum Progress {
 struct Waiter {
     ticket: u64,
     until: Until,
+    since: Instant,
     notify: Changed,
 }
 
@@ -133,6 +134,15 @@ pub(super) fn too_slow(timeout: Duration) -> Error {
     let text = format!(
         "the watched query is too slow: it has not ended within the connection's timeout of {} ms. Make it cheaper, or raise \
          that timeout",
+        timeout.as_millis()
+    );
+    Error::sql(INTERRUPT, text)
+}
+
+fn not_begun(timeout: Duration) -> Error {
+    let text = format!(
+        "the watched query has waited behind others for the connection's timeout of {} ms, because they are too slow. Watch \
+         fewer or cheaper queries, or raise that timeout",
         timeout.as_millis()
     );
     Error::sql(INTERRUPT, text)
@@ -229,7 +239,12 @@ impl Board {
         }
         self.last_id += 1;
         let (ticket, notify) = (self.last_id, notify());
-        entry.waiters.push(Waiter { ticket, until, notify });
+        entry.waiters.push(Waiter {
+            ticket,
+            until,
+            since: now,
+            notify,
+        });
         entry.queue_if_due(id, &mut self.queue);
         Ok(Change::Awaited(ticket))
     }
@@ -272,6 +287,22 @@ impl Board {
         self.outage = Some((self.outage.as_ref().map_or(due, |it| it.0), error));
         for entry in self.entries.values_mut() {
             if !entry.waiters.is_empty() && entry.report_if_overdue(self.outage.as_ref(), now) {
+                self.woken.extend(entry.wake());
+            }
+        }
+    }
+
+    /// Fails the polls whose query has not begun within their session's timeout. The query keeps its place.
+    pub(super) fn report_backlog(&mut self, now: Instant) {
+        // An outage has a report of its own.
+        for id in self.queue.iter().filter(|_| self.outage.is_none()) {
+            let Some(entry) = self.entries.get_mut(id) else {
+                continue;
+            };
+            let timeout = entry.query.session().timeout();
+            let is_overdue = |it: &Waiter| it.until == Until::Refreshed && now >= it.since + timeout;
+            if entry.waiters.iter().any(is_overdue) {
+                entry.ready = Some(Err(not_begun(timeout)));
                 self.woken.extend(entry.wake());
             }
         }

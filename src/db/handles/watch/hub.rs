@@ -17,8 +17,11 @@ use crate::error::{Error, Kind, Result};
 use crate::fork::PerProcess;
 use crate::sys;
 
-/// The most queries of one hub that run at a time.
-const MOST_RUNNERS: usize = 4;
+/// How many queries of one hub may begin at once.
+const USUAL_RUNS: usize = 4;
+/// A further query begins when all running ones have lasted this long, the next after twice that time, and so on. So slow queries
+/// hardly delay the others, and an overloaded node gets few more.
+const SLOW_STEP: Duration = Duration::from_millis(100);
 /// Each change that gives no watcher new rows delays the next question to the leader by this much more, up to `LONGEST_PAUSE`.
 /// Otherwise a stream of unrelated commits would wake each watching process for each commit.
 const PAUSE_STEP: Duration = Duration::from_millis(1);
@@ -40,11 +43,24 @@ pub(super) struct Hub {
 #[derive(Default)]
 struct State {
     board: Board,
-    runners: usize,
     /// The runners that have no job.
     free: usize,
-    /// The ids of the running queries, and what interrupts them.
-    running: Vec<(u64, Arc<WakeSlot>)>,
+    /// The youngest is the last.
+    running: Vec<Run>,
+}
+
+struct Run {
+    id: u64,
+    began: Instant,
+    wake: Arc<WakeSlot>,
+}
+
+impl State {
+    /// Returns the time before which no further query may begin, if it has not come yet.
+    fn full_until(&self) -> Option<Instant> {
+        let steps = self.running.len().checked_sub(USUAL_RUNS)? as u32 + 1;
+        Some(self.running.last()?.began + SLOW_STEP * steps).filter(|it| *it > Instant::now())
+    }
 }
 
 impl Hub {
@@ -83,7 +99,7 @@ impl Hub {
     fn add_runner(self: &Arc<Self>, state: &mut State) -> io::Result<()> {
         let hub = Arc::clone(self);
         sys::spawn("dqlite-watcher", move || hub.run_queries())?;
-        (state.runners, state.free) = (state.runners + 1, state.free + 1);
+        state.free += 1;
         Ok(())
     }
 
@@ -91,8 +107,8 @@ impl Hub {
         let mut state = self.state.lock();
         state.board.remove(id);
         // With the lock, so that the runner's next job cannot be hit.
-        if let Some((_, run)) = state.running.iter().find(|it| it.0 == id) {
-            run.interrupt();
+        if let Some(run) = state.running.iter().find(|it| it.id == id) {
+            run.wake.interrupt();
         }
         self.release(state);
         let mut hubs = HUBS.get().lock();
@@ -113,7 +129,7 @@ impl Hub {
     fn release(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
         if state.board.jobs() > 0 && state.free > 0 {
             self.work.notify_one();
-        } else if state.board.jobs() > 0 && state.runners < MOST_RUNNERS {
+        } else if state.board.jobs() > 0 {
             // Without a further thread the others do the work.
             let _ = self.add_runner(&mut state);
         }
@@ -141,6 +157,7 @@ impl Hub {
                     Ok(touched) => board.note_answer(touched.as_ref()),
                     Err(error) => board.note_outage(now.min(asked_at + ChangeFeed::WAIT), error, now),
                 }
+                board.report_backlog(now);
                 idle_changes
             });
             let pause = match feed.as_ref().is_none_or(ChangeFeed::is_polled) {
@@ -177,19 +194,31 @@ impl Hub {
         let mut runner = Runner::new(self.origin.session(Arc::clone(&wake)), self.hashes.clone());
         let mut state = self.state.lock();
         while self.wake.check().is_ok() {
+            if let Some(time) = state.full_until().filter(|_| state.board.jobs() > 0) {
+                self.work.wait_until(&mut state, time);
+                continue;
+            }
             let Some(job) = state.board.begin() else {
+                // One more than the usual number has waited for slow queries, and is needed again in the next burst.
+                if state.free > USUAL_RUNS + 1 {
+                    break;
+                }
                 self.work.wait(&mut state);
                 continue;
             };
             state.free -= 1;
             // Only a queue's threads have a cancellation that makes this fail.
             let _ = wake.enter();
-            state.running.push((job.id, Arc::clone(&wake)));
+            state.running.push(Run {
+                id: job.id,
+                began: Instant::now(),
+                wake: Arc::clone(&wake),
+            });
             self.release(state);
             let result = self.persist(&mut runner, &job);
             state = self.state.lock();
             state.free += 1;
-            state.running.retain(|it| it.0 != job.id);
+            state.running.retain(|it| it.id != job.id);
             state.board.finish(job.id, result);
             self.release(state);
             if wake.leave() {
@@ -198,6 +227,7 @@ impl Hub {
             drop(job);
             state = self.state.lock();
         }
+        state.free -= 1;
     }
 
     /// Repeats a run that has lost its node, until the timeout of the watcher's session.
