@@ -2,14 +2,20 @@
 
 import asyncio
 import contextlib
+import functools
 import random
+import signal
 import sqlite3
+import subprocess
 
 import libdqlitepy
 import pytest
+from hrana import raw
+from hrana.servers import SqlCluster
 from libdqlitepy import aio
 from libdqlitepy import sqlite3 as extension
-from support import wait_until
+from support import PROGRAM, languages, nodejs, wait_until
+from support.languages import script
 from support.seeds import chosen_seed
 from support.sharing import Interpreter
 
@@ -124,9 +130,15 @@ class Scene:
 
     def write(self):
         statements = [it for _ in range(self.rng.randint(1, 2)) for it in random_write(self.rng)]
-        self.rng.choice([self.in_transaction, self.as_whole, self.under_asyncio, self.on_host, self.by_extension])(statements)
+        self.choose_writer()(statements)
         self.model.executescript(";".join(statements))
         self.note_state()
+
+    def writers(self):
+        return [self.in_transaction, self.as_whole, self.under_asyncio, self.on_host, self.by_extension]
+
+    def choose_writer(self):
+        return self.rng.choice(self.writers())
 
     def in_transaction(self, statements):
         with self.db.transaction() as tx:
@@ -188,10 +200,13 @@ class Scene:
         address = self.hosts.client.leader()
         process = self.processes.pop(address)
         with frozen(process, *[it for it in self.others if getattr(it, "address", None) == address]):
-            self.in_transaction(statements := random_write(self.rng))
-            self.model.executescript(";".join(statements))
-            self.note_state()
+            self.write_directly()
         self.processes[address] = process
+
+    def write_directly(self):
+        self.in_transaction(statements := random_write(self.rng))
+        self.model.executescript(";".join(statements))
+        self.note_state()
 
     def check(self, process):
         """Each result has existed, no earlier than the one before it, and differs from that one."""
@@ -221,30 +236,111 @@ class Scene:
             chosen = [at for at in range(len(latest)) if self.rng.random() < 0.4]
             assert process(f"poll_once({chosen})") == [latest[at][0] for at in chosen], self.queries
 
+    def play(self, rounds, faults):
+        for number in range(rounds):
+            steps = [*["write"] * self.rng.randint(1, 6), self.rng.choice(["roll_back", "vacuum", "save", "write", "write"])]
+            steps += [faults[number // 3 % len(faults)]] if number % 3 == 1 else []
+            self.rng.shuffle(steps)
+            for step in steps:
+                getattr(self, step)()
+            self.await_reports(number)
+            self.await_all()
 
-def script(statements):
-    return ";".join(["BEGIN IMMEDIATE", *statements, "COMMIT"])
+
+class Services(Hosts):
+    """Each host has a service that answers SQL over HTTP, and its processes attach."""
+
+    def start(self):
+        self.cluster = self.enter_context(SqlCluster(self.folder / "cluster", 3)).start("--service")
+        self.members = {it.address: it for it in self.cluster.nodes}
+        self.addresses = list(self.members)
+        return super().start()
+
+    def worker(self, address):
+        process = self.enter_context(contextlib.closing(Interpreter()))
+        process.address = address
+        process(f"def connect(name): return db.open(name, autocommit=True, dir={str(self.members[address].dir)!r})")
+        return process
+
+
+class SceneOfServices(Scene):
+    """The watchers outlive their nodes, and other programs write too."""
+
+    def __init__(self, hosts, folder, rng, commands):
+        super().__init__(hosts, folder, rng)
+        self.commands, self.turns = commands, []
+
+    def choose_writer(self):
+        """Each gets its turn."""
+        if not self.turns:
+            self.turns = [*self.writers(), self.by_shell, self.in_http_batch, self.in_http_stream]
+            self.turns += [functools.partial(self.by_program, it) for it in self.commands]
+            self.rng.shuffle(self.turns)
+        return self.turns.pop()
+
+    def member(self):
+        return self.rng.choice(self.hosts.cluster.nodes)
+
+    def by_shell(self, statements):
+        subprocess.run([PROGRAM, self.member().dir, "app.db", script(statements)], timeout=120, check=True)
+
+    def by_program(self, command, statements):
+        subprocess.run([*command, *languages.arguments(self.member().dir, statements)], timeout=120, check=True)
+
+    def in_http_batch(self, statements):
+        assert not any(self.member().client().ok(raw.transaction(*statements), raw.CLOSE)["step_errors"])
+
+    def in_http_stream(self, statements):
+        client = self.member().client()
+        for sql in ["BEGIN IMMEDIATE", *statements]:
+            client.sql(sql)
+        client.ok(raw.execute("COMMIT"), raw.CLOSE)
+
+    def kill_leader(self):
+        member = self.hosts.members[self.hosts.client.leader()]
+        member.stop(signal.SIGKILL)
+        self.write_directly()
+        member.start("--service")
+
+    def freeze_leader(self):
+        service = self.hosts.members[self.hosts.client.leader()].worker
+        service.pause()
+        try:
+            self.write_directly()
+        finally:
+            service.resume()
+
+
+ALL_FAULTS = ["restore", "transfer", "kill_leader", "freeze_leader"]
+GO_AND_NODE = "go", "pkg-config", "node", "npm", "registries", nodejs.TOOLS
 
 
 @pytest.mark.parametrize(
     "seed, rounds, faults",
     [
         (1, 6, ["restore", "transfer"]),
-        *[
-            pytest.param(seed, 40, ["restore", "transfer", "kill_leader", "freeze_leader"], marks=pytest.mark.long)
-            for seed in (2, 3, 4)
-        ],
+        *[pytest.param(seed, 40, ALL_FAULTS, marks=pytest.mark.long) for seed in (2, 3, 4)],
     ],
 )
 def test_each_watcher_ends_with_the_right_rows_and_each_result_has_existed(tmp_path, seed, rounds, faults):
     rng = random.Random(chosen_seed(seed))
     with Hosts(tmp_path) as hosts:
-        scene = Scene(hosts.start(), tmp_path, rng)
-        for number in range(rounds):
-            steps = [*["write"] * rng.randint(1, 6), rng.choice(["roll_back", "vacuum", "save", "write", "write"])]
-            steps += [faults[number // 3 % len(faults)]] if number % 3 == 1 else []
-            rng.shuffle(steps)
-            for step in steps:
-                getattr(scene, step)()
-            scene.await_reports(number)
-            scene.await_all()
+        Scene(hosts.start(), tmp_path, rng).play(rounds, faults)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "seed, builds",
+    [
+        (5, [languages.in_c, languages.in_rust]),
+        pytest.param(6, [languages.in_go, languages.in_node], marks=pytest.mark.needs(*GO_AND_NODE)),
+    ],
+    ids=["c-rust", "go-node"],
+)
+def test_attached_watchers_follow_the_writers_of_all_interfaces(tmp_path, seed, builds):
+    rng, commands = random.Random(chosen_seed(seed)), []
+    for build in builds:
+        (tmp_path / build.__name__).mkdir()
+        commands.append(build(tmp_path / build.__name__))
+    with Services(tmp_path) as hosts:
+        SceneOfServices(hosts.start(), tmp_path, rng, commands).play(24, ALL_FAULTS)

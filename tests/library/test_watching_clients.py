@@ -1,12 +1,16 @@
-"""Clients without a node wait for changes and watch queries, also while a leader of the previous release takes its turns."""
+"""Clients and followers' hosts wait for changes and watch queries, also while a leader of the previous release takes its turns."""
 
-from contextlib import closing
+from contextlib import closing, suppress
 
 import libdqlitepy
 import pytest
-from support import godqlite
+from support import godqlite, wait_until
 from support.harness import Cluster
 from support.releases import also_mixed
+from support.sharing import Raised
+from support.wire import statement_calls
+
+from .open_hosts import Hosts, frozen
 
 
 @pytest.mark.long
@@ -28,6 +32,35 @@ def test_under_changing_leaders(tmp_path, earlier):
                 writer.execute("UPDATE t SET n = ?", [n])
                 assert reader.wait_for_change(version, timeout=60) > version
                 assert watcher.poll(60) == [(n,)]
+
+
+@pytest.mark.long
+def test_on_a_followers_host_waiters_send_no_statement_and_notice_a_cut(tmp_path):
+    with Hosts(tmp_path) as hosts:
+        own, other = hosts.start().followers
+        processes = [own, hosts.worker(own.address)]
+        hosts.leader("c = connect('app.db'); c.executescript('CREATE TABLE t (n); INSERT INTO t VALUES (0)')")
+        for process in processes:
+            process("c = connect('app.db', timeout_ms=2000); watcher = c.watch('SELECT n FROM t')")
+            assert process("watcher.poll(60)") == [[0]]
+        before = [statement_calls(it) for it in hosts.addresses]
+        for process in processes:
+            assert process("c.wait_for_change(c.database_version(), timeout=1.2), watcher.poll(1.2)") == [None, None]
+        assert [statement_calls(it) for it in hosts.addresses] == before
+
+        with frozen(hosts.leader, other):
+            for process in processes:
+                process.send("watcher.poll(60)")
+            for process in processes:
+                with pytest.raises(Raised, match="NoLeaderError.*not known whether"):
+                    process.receive()
+        hosts.leader("c.execute('UPDATE t SET n = 1').rowcount")
+
+        def polled(process):
+            with suppress(Raised):  # a report from the time of the cut
+                return process("watcher.poll(1)")
+
+        assert [wait_until(lambda it=it: polled(it), 60) for it in processes] == [[[1]]] * 2
 
 
 @pytest.mark.long
