@@ -91,11 +91,18 @@ func Dump(ctx context.Context, db *sql.DB, path string) error {
 }
 
 func connectorOf(db *sql.DB) (*connector, error) {
-	if own, isOurs := db.Driver().(Driver); isOurs && own.of != nil {
-		return own.of, nil
+	own, _ := db.Driver().(Driver)
+	if own.of == nil {
+		const text = "the call needs a database of this driver, not of a %T. What to do: open the URI once more, without a wrapper"
+		return nil, &Error{Code: ErrMisuse, Message: fmt.Sprintf(text, db.Driver())}
 	}
-	const text = "the call needs a database of this driver, not of a %T. What to do: open the URI once more, without a wrapper"
-	return nil, &Error{Code: ErrMisuse, Message: fmt.Sprintf(text, db.Driver())}
+	// A session for a closed pool would start its node on port 0 again. With an ended context, Ping only checks that the pool is open.
+	ended, cancel := context.WithCancel(context.Background())
+	cancel()
+	if err := db.PingContext(ended); err != nil && !errors.Is(err, context.Canceled) {
+		return nil, err
+	}
+	return own.of, nil
 }
 
 // ask runs call with a new session, whose closing ends the call early.

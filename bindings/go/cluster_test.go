@@ -3,6 +3,7 @@ package dqlitepy_test
 import (
 	"context"
 	"database/sql"
+	"fmt"
 	"os"
 	"strings"
 	"testing"
@@ -65,6 +66,34 @@ func TestALeaseHasOneHolderAndFencesItsPool(t *testing.T) {
 	}
 }
 
+func TestACancelledWaitLeavesTheLeaseFree(t *testing.T) {
+	// A client stands for another host, because a node's own host notices a closed lease by itself.
+	db := must(sql.Open("dqlitepy", "file:app.db?cluster="+must(dqlitepy.Leader(background, open(t)))))
+	defer db.Close()
+	patient, cancel := context.WithTimeout(background, time.Minute)
+	defer cancel()
+	// The deadlines grow until several attempts have fitted, so some end in the middle of one.
+	for limit, fitted := 20*time.Microsecond, 0; fitted < 5; limit += limit / 8 {
+		name := fmt.Sprint(limit)
+		short, cancel := context.WithTimeout(patient, limit)
+		lease, err := dqlitepy.HoldLease(short, db, name, time.Hour)
+		cancel()
+		if err == nil {
+			fitted++
+		} else {
+			is(t, err, context.DeadlineExceeded)
+			lease = must(dqlitepy.HoldLease(patient, db, name, time.Hour))
+		}
+		must(0, lease.Release())
+	}
+}
+
+func TestALeasesPoolKeepsItsFence(t *testing.T) {
+	outer := must(dqlitepy.HoldLease(background, open(t), "outer", time.Minute))
+	defer outer.Release()
+	is(t, errorOf(dqlitepy.HoldLease(background, outer.DB, "inner", time.Minute)), dqlitepy.ErrMisuse)
+}
+
 func TestALostLeaseEndsItsContext(t *testing.T) {
 	lease := must(dqlitepy.HoldLease(background, open(t), "job", 200*time.Millisecond))
 	defer lease.Release()
@@ -100,4 +129,25 @@ func TestANodeOnPort0StopsWithItsLastClient(t *testing.T) {
 		equal(t, usesFolder(folder), false)
 		must(0, os.RemoveAll(folder))
 	}
+}
+
+func TestAClosedPoolStartsNoNode(t *testing.T) {
+	folder, path := t.TempDir()+"/data", t.TempDir()+"/copy.db"
+	db := must(sql.Open("dqlitepy", "file:app.db?address=127.0.0.1:0&dir="+folder))
+	must(0, db.Close())
+	must(0, os.RemoveAll(folder))
+	says(t, dqlitepy.Dump(background, db, path), "database is closed")
+	says(t, errorOf(dqlitepy.HoldLease(background, db, "job", time.Minute)), "database is closed")
+	is(t, errorOf(os.Stat(folder)), os.ErrNotExist)
+}
+
+func TestALeaseKeepsItsNodeOnPort0(t *testing.T) {
+	folder := t.TempDir()
+	db := must(sql.Open("dqlitepy", "file:app.db?address=127.0.0.1:0&dir="+folder))
+	lease := must(dqlitepy.HoldLease(background, db, "job", time.Minute))
+	must(0, db.Close())
+	equal(t, usesFolder(folder), true)
+	must(lease.DB.Exec("CREATE TABLE t (a)"))
+	must(0, lease.Release())
+	equal(t, usesFolder(folder), false)
 }

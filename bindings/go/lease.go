@@ -25,27 +25,38 @@ type Lease struct {
 	Number uint64
 
 	handle   C.dqlitepy_handle
+	anchor   *session // keeps a node on port 0 running until Release
 	ctx      context.Context
 	cancel   context.CancelFunc
 	released sync.Once
 }
 
-// HoldLease waits for the lease, also while there is no leader, and renews it until Release. The context limits only that wait.
+// HoldLease waits for the lease, also while there is no leader, and renews it until Release. The context limits only that wait,
+// and the call may outlast it by 2 s to give a late grant back.
 // If the renewals stop, others can take over after length, which should be well above the duration of an election.
 func HoldLease(ctx context.Context, db *sql.DB, name string, length time.Duration) (*Lease, error) {
 	from, err := connectorOf(db)
 	if err != nil {
 		return nil, err
 	}
+	if from.lease != nil {
+		return nil, &Error{Code: ErrMisuse, Message: "a connection has one fence, so the new lease's DB would commit after this " +
+			"one's lease is lost. What to do: pass the original database"}
+	}
 	if length < 0 || length.Milliseconds() > math.MaxUint32 {
 		return nil, &Error{Code: ErrInvalid, Message: fmt.Sprintf("a lease cannot last for %v", length)}
 	}
 	lease := new(Lease)
-	if lease.handle, err = openLease(from, name, length); err != nil {
+	if lease.anchor, err = from.open(); err != nil {
+		return nil, err
+	}
+	if lease.handle, err = openLease(lease.anchor, name, length); err != nil {
+		lease.anchor.close()
 		return nil, err
 	}
 	if lease.Number, err = within(ctx, func() (uint64, error) { return acquire(ctx, lease.handle) }); err != nil {
-		C.dqlitepy_lease_close(lease.handle)
+		// An attempt that is under way may succeed, and others would then wait for the whole length.
+		_ = lease.giveBack()
 		return nil, err
 	}
 	lease.DB = sql.OpenDB(&connector{
@@ -61,12 +72,7 @@ func HoldLease(ctx context.Context, db *sql.DB, name string, length time.Duratio
 	return lease, nil
 }
 
-func openLease(from *connector, name string, length time.Duration) (lease C.dqlitepy_handle, err error) {
-	opened, err := from.open()
-	if err != nil {
-		return 0, err
-	}
-	defer opened.close()
+func openLease(opened *session, name string, length time.Duration) (lease C.dqlitepy_handle, err error) {
 	if err := opened.takeCluster(); err != nil {
 		return 0, err
 	}
@@ -112,10 +118,15 @@ func (l *Lease) Release() (err error) {
 	l.released.Do(func() {
 		l.cancel()
 		_ = l.DB.Close() // the driver's calls for that cannot fail
-		err = check(func() C.int { return C.dqlitepy_lease_release(l.handle) })
-		C.dqlitepy_lease_close(l.handle)
+		err = l.giveBack()
 	})
 	return err
+}
+
+func (l *Lease) giveBack() error {
+	defer l.anchor.close()
+	defer C.dqlitepy_lease_close(l.handle)
+	return check(func() C.int { return C.dqlitepy_lease_release(l.handle) })
 }
 
 func (l *Lease) fence(opened *session) error {
