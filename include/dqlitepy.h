@@ -306,9 +306,9 @@ extern "C" {
 #define DQLITEPY_FOREIGN_KEYS_FIXED 5
 
 /**
- * Foreign key mode for a pool, where OFF and ON may reach different sessions: as DQLITEPY_FOREIGN_KEYS_KEEP_ROWS, but only a PRAGMA
- * from before this mode lets DROP TABLE change other tables. After a later ON, DROP TABLE keeps their rows, and its transaction fails
- * if it leaves new orphans. A write after OFF and a DROP TABLE, before the ON, logs a warning. Since 0.11.0.
+ * Foreign key mode for a pool, where OFF and ON may reach different sessions: as DQLITEPY_FOREIGN_KEYS_KEEP_ROWS, but no PRAGMA
+ * lets DROP TABLE change other tables. After an ON, its transaction fails if it leaves new orphans, and outside a transaction it fails
+ * if it would change them. A session that writes after its own OFF and DROP TABLE, before the ON, logs a warning. Since 0.11.0.
  */
 #define DQLITEPY_FOREIGN_KEYS_POOLED 6
 

@@ -8,7 +8,6 @@ import (
 	"database/sql/driver"
 	"errors"
 	"fmt"
-	"strings"
 	"time"
 )
 
@@ -71,9 +70,10 @@ func (c *conn) run(ctx context.Context, how action, query string, args []driver.
 		return nil, 0, err
 	}
 	defer line.leave()
-	if first == kindPragma {
-		defer c.noteForeignKeys(query)
-	} else if c.keepRowsFor(query) {
+	if (first == kindPragma || hasInnerSemicolon(query)) && setsForeignKeys(query) {
+		defer c.noteForeignKeys()
+	}
+	if c.keepRowsFor(query) {
 		defer c.usePooledForeignKeys()
 	}
 	for {
@@ -84,11 +84,6 @@ func (c *conn) run(ctx context.Context, how action, query string, args []driver.
 		}
 	}
 }
-
-// isSingle may take one statement for several, but never the reverse.
-func isSingle(query string) bool { return !strings.Contains(strings.TrimRight(query, "; \t\r\n"), ";") }
-
-func isSelect(query string) bool { return isSingle(query) && kindOf(query) == kindSelect }
 
 // mayLeave tells whether the end of the context should leave the statement running, to save its transaction.
 func (c *conn) mayLeave(ctx context.Context, query string) bool {

@@ -38,7 +38,7 @@ func TestAWriteWhoseRowsAreHiddenIsUnknown(t *testing.T) {
 	past := time.Now()
 	err := db.QueryRowContext(late{ctx, past}, "INSERT INTO t VALUES (1) RETURNING a").Scan(new(int))
 	is(t, err, dqlitepy.ErrUnknown, context.DeadlineExceeded)
-	must(0, db.QueryRowContext(late{ctx, past}, "SELECT a FROM t").Scan(new(int)))
+	must(0, db.QueryRowContext(late{ctx, past}, "SELECT a FROM t WHERE a != ';'").Scan(new(int)))
 
 	ending := cancelling{ctx, cancel, func() bool { return stored(db) == "1,2" }}
 	is(t, db.QueryRowContext(ending, "INSERT INTO t VALUES (2) RETURNING a").Scan(new(int)), dqlitepy.ErrUnknown, context.Canceled)
@@ -48,7 +48,7 @@ func TestADeadlineOutlastsTheBusyTimeout(t *testing.T) {
 	db := openAt(t, uri(t)+"&busy_timeout_ms=10")
 	holder := must(db.Begin())
 	defer holder.Rollback()
-	insert := "INSERT INTO t VALUES (random());"
+	insert := "INSERT INTO t VALUES (random() || ';'); -- it's one statement;"
 	is(t, errorOf(db.Exec(insert)), dqlitepy.ErrBusy)
 	ctx, cancel := context.WithTimeout(background, time.Minute)
 	defer cancel()
@@ -80,7 +80,7 @@ func TestASelectWhoseContextEndsKeepsItsTransaction(t *testing.T) {
 	defer tx.Rollback()
 	// The first is slow before its first row, and the second between two answers.
 	for i, slow := range []string{
-		numbers + "SELECT count(*) FROM (SELECT i FROM n LIMIT 500000)",
+		numbers + "SELECT count(';') FROM (SELECT i FROM n LIMIT 500000)",
 		numbers + "SELECT i FROM (SELECT i FROM n LIMIT 500000) WHERE i < 20000 OR i > 480000",
 	} {
 		ctx, cancel := context.WithCancel(background)

@@ -5,10 +5,24 @@ package dqlitepy
 
 import (
 	"regexp"
+	"strings"
 	"sync/atomic"
 )
 
-var setsForeignKeys = regexp.MustCompile(`(?i)\bforeign_keys\s*[=(]`)
+var switchOfKeys = regexp.MustCompile(`(?i)^` + blank + `PRAGMA\b[^=(]*\bforeign_keys\b[^=(\s]?\s*[=(]`)
+
+func setsForeignKeys(query string) bool {
+	// This test saves splitting a long script.
+	if !strings.Contains(strings.ToLower(query), "foreign_keys") {
+		return false
+	}
+	for _, statement := range statementsOf(query) {
+		if switchOfKeys.MatchString(statement) {
+			return true
+		}
+	}
+	return false
+}
 
 // poolKeys records the switches of foreign keys on all connections of a pool, apart from those of the setup.
 type poolKeys struct {
@@ -17,11 +31,8 @@ type poolKeys struct {
 	onAt, offAt atomic.Int64
 }
 
-// noteForeignKeys is called after a text that begins with a PRAGMA has run outside a transaction.
-func (c *conn) noteForeignKeys(query string) {
-	if !setsForeignKeys.MatchString(query) {
-		return
-	}
+// noteForeignKeys is called after a text that sets them has run outside a transaction.
+func (c *conn) noteForeignKeys() {
 	keys := &c.connector.keys
 	if at := keys.switches.Add(1); c.hasForeignKeysOff() {
 		c.keysOffAt = at
@@ -37,11 +48,11 @@ func (c *conn) hasMissedOn() bool {
 	return c.keysOffAt != 0 && c.keysOffAt < c.connector.keys.onAt.Load()
 }
 
-// keepRowsFor switches foreign keys off for a DROP that follows the pool's OFF, even if the setup has said ON. After true, the
-// caller must restore them.
+// keepRowsFor switches foreign keys off for a DROP that follows the pool's OFF, which would fail on a connection that has
+// received an ON. After true, the caller must restore them.
 func (c *conn) keepRowsFor(query string) bool {
 	keys := &c.connector.keys
-	if keys.offAt.Load() <= keys.onAt.Load() || !isSingle(query) || kindOf(query) != kindDrop {
+	if keys.offAt.Load() <= keys.onAt.Load() || kindOf(query) != kindDrop || !isSingle(query) {
 		return false
 	}
 	c.useNoForeignKeys()

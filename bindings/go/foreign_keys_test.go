@@ -74,24 +74,44 @@ func TestAutoMigrateKeepsChildrenOnAnyConnections(t *testing.T) {
 	}
 }
 
-func TestOnlyTheSetupLetsDropTableCascade(t *testing.T) {
-	db := family(t)
-	db.SetMaxOpenConns(1)
-	must(0, rebuild(must(db.Begin()), ""))
-	must(db.Exec(keysOn))
-	must(0, rebuild(must(db.Begin()), ""))
-	equal(t, one(db, children), int64(2))
-	for _, err := range []error{rebuild(must(db.Begin()), " WHERE id = 1"), errorOf(db.Exec("DROP TABLE parent"))} {
-		is(t, err, dqlitepy.ErrConstraintForeignKey)
-		says(t, err, "DELETE the table's rows first")
+func TestNoOnLetsDropTableCascade(t *testing.T) {
+	const script = `CREATE TABLE new (id INTEGER PRIMARY KEY); INSERT INTO new SELECT id FROM parent;
+		DROP TABLE parent; ALTER TABLE new RENAME TO parent`
+	byCall, bySetup := family(t), family(t, keysOn)
+	byCall.SetMaxOpenConns(1)
+	must(0, rebuild(must(byCall.Begin()), ""))
+	must(byCall.Exec(keysOn))
+	for _, db := range []*sql.DB{byCall, bySetup} {
+		must(0, rebuild(must(db.Begin()), ""))
+		equal(t, one(db, children), int64(2))
+		must(0, dqlitepy.RunTransaction(background, db, func(tx *sql.Tx) error { return errorOf(tx.Exec(script)) }))
+		must(dqlitepy.RunWhole(background, db, dqlitepy.Statement{SQL: script}))
+		for _, err := range []error{
+			rebuild(must(db.Begin()), " WHERE id = 1"),
+			errorOf(db.Exec("DROP TABLE parent")),
+			errorOf(dqlitepy.RunWhole(background, db, dqlitepy.Statement{SQL: "DROP TABLE parent"})),
+		} {
+			is(t, err, dqlitepy.ErrConstraintForeignKey)
+			says(t, err, "DELETE the table's rows first")
+		}
+		equal(t, one(db, children), int64(2))
+		must(db.Exec("DELETE FROM parent; DROP TABLE parent"))
+		equal(t, one(db, children), int64(0))
 	}
-	equal(t, one(db, children), int64(2))
-	must(db.Exec("DELETE FROM parent; DROP TABLE parent"))
-	equal(t, one(db, children), int64(0))
+}
 
-	db = family(t, keysOn)
-	must(db.Exec("DROP TABLE parent"))
-	equal(t, one(db, children), int64(0))
+func TestThePoolFollowsEachSpellingOfOffAndOn(t *testing.T) {
+	db := family(t, keysOn)
+	for _, off := range []string{keysOff, "SELECT 1; " + keysOff, `/* ; */ pragma main."FOREIGN_KEYS"(0)`} {
+		other := must(db.Conn(background))
+		must(other.ExecContext(background, off))
+		must(db.Exec("PRAGMA foreign_key_check; SELECT ';" + keysOn + "' -- ;" + keysOn))
+		must(db.Exec("DROP TABLE parent; -- its children stay"))
+		must(db.Exec("CREATE TABLE parent (id INTEGER PRIMARY KEY); INSERT INTO parent VALUES (1), (2); " + keysOn))
+		must(0, other.Close())
+		equal(t, one(db, "PRAGMA foreign_keys"), int64(1))
+		equal(t, one(db, children), int64(2))
+	}
 }
 
 func TestAWriteBeforeTheOnIsLogged(t *testing.T) {

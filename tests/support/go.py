@@ -10,6 +10,7 @@ from .tools import RECIPES
 PACKAGE = ROOT / "bindings/go"
 DEBIAN = Path("/usr/share/gocode")
 SQLITE3, GORM = DEBIAN / "src/github.com/mattn/go-sqlite3", DEBIAN / "src/github.com/jinzhu/gorm"
+GORM_2 = RECIPES / "gorm"  # scripts/fetch-recipe-tools gorm
 
 
 def install(folder: Path, library: Path = LIBRARY) -> dict[str, str]:
@@ -21,5 +22,5 @@ def install(folder: Path, library: Path = LIBRARY) -> dict[str, str]:
         "Name: dqlitepy\nDescription: under test\nVersion: 0\nLibs: -ldqlitepy\nLibs.private: -lm\n"
     )
     paths = dict.fromkeys(("PKG_CONFIG_PATH", "LIBRARY_PATH", "LD_LIBRARY_PATH"), str(folder)) | {"CPATH": str(ROOT / "include")}
-    go = {"GOCACHE": str(RECIPES / "go"), "GOPATH": f"{folder}:{DEBIAN}", "GOPROXY": "off", "GOFLAGS": "", "CGO_ENABLED": "1"}
-    return os.environ | paths | go | {"GO111MODULE": "off"}
+    go = {"GOCACHE": str(RECIPES / "go"), "GOPATH": f"{folder}:{GORM_2}:{DEBIAN}", "GOPROXY": "off", "GOFLAGS": ""}
+    return os.environ | paths | go | {"CGO_ENABLED": "1", "GO111MODULE": "off"}

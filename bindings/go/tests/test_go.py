@@ -237,6 +237,13 @@ def test_a_bank_with_gorm_outlives_its_leaders(program, tmp_path, faults):
     print(run_bank(program("bank"), tmp_path, faults, chosen_seed(1)))
 
 
+@pytest.mark.long
+@pytest.mark.needs(go.SQLITE3, go.GORM_2)
+def test_gorm_2_keeps_the_children_of_a_rebuilt_table(run, program, tmp_path):
+    rounds = 10
+    assert run(*program("gorm2"), tmp_path, str(rounds)).splitlines() == ["2 true true true"] * 2 * rounds
+
+
 @pytest.mark.needs(go.GORM)
 def test_shutdown_hands_the_cluster_over(program, tmp_path):
     """One of two hosts can continue only if the other has stopped in order."""

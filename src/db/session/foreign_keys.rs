@@ -25,7 +25,7 @@ pub(crate) enum ForeignKeyMode {
     AtCommit { is_strict: bool },
     /// As under `Default`, but no PRAGMA suspends foreign keys. It suits sessions that share their setting.
     Fixed,
-    /// As under `KeepRows`, but an ON is no consent to a cascade, because the OFF before it may have reached another session.
+    /// As under `KeepRows`, but no ON is consent to a cascade. The OFF of a rebuild may reach another session, or be left out.
     Pooled,
 }
 
@@ -93,7 +93,7 @@ impl ForeignKeys {
         match self.mode {
             ForeignKeyMode::Default | ForeignKeyMode::Fixed => self.is_requested_off,
             ForeignKeyMode::KeepRows | ForeignKeyMode::AtCommit { .. } | ForeignKeyMode::Pooled => {
-                self.is_requested_off || !self.is_switched_on
+                self.is_requested_off || !self.allow_cascade()
             }
             ForeignKeyMode::Off => true,
         }
@@ -101,12 +101,12 @@ impl ForeignKeys {
 
     /// Returns true if the caller may expect a cascade that DROP TABLE will not run, so that it must not leave orphans.
     pub(super) fn doubts_consent(&self) -> bool {
-        self.mode == ForeignKeyMode::Pooled && self.is_requested_on && !self.is_switched_on
+        self.mode == ForeignKeyMode::Pooled && self.is_requested_on
     }
 
     /// Returns true if the caller has switched foreign keys on, so that DROP TABLE may change the rows of other tables.
     pub(super) fn allow_cascade(&self) -> bool {
-        self.is_switched_on
+        self.is_switched_on && self.mode != ForeignKeyMode::Pooled
     }
 
     pub(super) fn save(&self, saved: &mut Saved) {

@@ -242,8 +242,8 @@ fn new_orphans(mut before: Faults, mut after: Faults, check: Check) -> Option<St
     let children: BTreeSet<_> = present.iter().map(|it| &after.keys[it.key].0).collect();
     let advice = match check {
         Check::DroppedTable => {
-            "for DROP TABLE in a pool, unless its setup has PRAGMA foreign_keys = ON. So DELETE the table's rows first, or copy \
-             them all to its successor"
+            "for DROP TABLE in a pool, even with PRAGMA foreign_keys = ON. So DELETE the table's rows first, or copy them all \
+             to its successor"
         }
         Check::Pragma => {
             "after PRAGMA foreign_keys = OFF. So delete the children too, or correct their keys. To keep such rows, run that \
