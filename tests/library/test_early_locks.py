@@ -66,6 +66,27 @@ def test_errors_and_ends_without_changes_wait_for_the_base(scene, sql):
     assert isinstance(answer.exception(), libdqlitepy.IntegrityError) if sql == insert(1) else answer.result()
 
 
+def test_an_empty_commit_succeeds_through_a_failover_although_the_next_writer_has_committed(tmp_path):
+    with held_cluster(tmp_path, network_latency_ms=100) as cluster, ExitStack() as stack:
+        scene, leader = Scene(cluster, stack), cluster.leader()
+        empty, *writers = sessions = [scene.connect(timeout=120) for _ in range(3)]
+        for db in sessions:
+            db.execute(BEGIN)
+            db.execute("COMMIT")
+        with scene.pending():
+            empty.execute(BEGIN)
+            assert values(empty) == [1]
+            commits = [scene.start(empty.execute, "COMMIT")]
+            # The second writer gets the lock only when the first one's commit is certain to survive.
+            for number, db in enumerate(writers, 2):
+                db.execute(BEGIN)
+                db.execute(insert(number))
+                commits.append(scene.start(db.execute, "COMMIT"))
+            assert not any(it.done() for it in commits)
+            leader.kill()
+        assert all(it.result() for it in commits) and values(scene.plain) == [1, 2, 3]
+
+
 def test_reads_on_every_member_wait_for_a_base_that_was_seen(scene):
     libdqlitepy.register_vfs()
     uri = f"file:{scene.name}?vfs=dqlitepy&cluster={','.join(scene.cluster.addresses)}"

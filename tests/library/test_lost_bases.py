@@ -2,10 +2,11 @@
 
 import asyncio
 import threading
-from concurrent.futures import wait
-from contextlib import ExitStack, suppress
-from ctypes import CFUNCTYPE, byref, c_int, c_int64, c_uint64, c_void_p
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import ExitStack, closing, suppress
+from ctypes import CFUNCTYPE, byref, c_char_p, c_int, c_int64, c_uint64, c_void_p, cast
 
+import libdqlitepy
 import pytest
 from libdqlitepy import aio, errors
 from libdqlitepy._library import Handle, check, lib
@@ -14,7 +15,7 @@ from support.releases import needs_earlier
 from support.waiting import wait_until
 
 from .test_early_locks import BEGIN, INDEX, held_cluster
-from .test_early_release import Scene, insert, values
+from .test_early_release import MOMENT, Scene, insert, values
 
 LOST = errors.TransactionLostError
 MANY_ROWS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 300) SELECT x, zeroblob(30000) FROM n, t"
@@ -99,6 +100,31 @@ def unread_rows(db, read):
         lib.dqlitepy_rows_close(rows)
 
 
+def resumed(db, read):
+    """The server of SQL over HTTP continues a transaction in this way, from the state in its client's baton."""
+    db.execute(BEGIN)
+    check(lib.dqlitepy_session_state(Handle(db._open()), None, byref(saved := c_void_p())))
+    with closing(libdqlitepy.open(read.name, cluster=read.addresses, timeout=120)) as other:
+        read(db)
+        with suppress(LOST):
+            db.rollback()
+        check(lib.dqlitepy_session_resume(Handle(other._open()), cast(saved, c_char_p)))
+        lib.dqlitepy_free(saved)
+        check(lib.dqlitepy_session_rollback(Handle(other._open())))
+
+
+def waiting_commit(db, read):
+    db.execute(BEGIN)
+    with ThreadPoolExecutor(1) as pool:
+        commit = pool.submit(db.execute, "COMMIT")
+        assert not wait([commit], MOMENT).done
+        read(None)
+    try:
+        commit.result()
+    finally:
+        db.rollback()
+
+
 def repeated_in_asyncio(db, read):
     async def work(db):
         seen = [x for (x,) in await (await db.execute("SELECT x FROM t")).fetchall()]
@@ -121,6 +147,8 @@ ENDS = {
     "reset": (explicit(lambda db: db.reset()), LOST, None),
     "request": (explicit(request_rollback), LOST, None),
     "unread_rows": (unread_rows, LOST, None),
+    "resumed": (resumed, LOST, None),
+    "waiting_commit": (waiting_commit, LOST, None),
     "after_error": (explicit(after_error), None, ...),
     "block": (block, LOST, [1]),
     "nested_block": (nested_block, LOST, [1]),

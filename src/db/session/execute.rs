@@ -205,6 +205,9 @@ impl Session {
             self.note_report();
             let failed = match outcome {
                 Ok(changes) => {
+                    if statement.kind == Sql::Commit && self.leader.has_left_base() {
+                        receipts::await_base(self, deadline)?;
+                    }
                     self.note_success(&statement, call, changes, deadline);
                     return Ok(changes);
                 }

@@ -9,6 +9,7 @@ use super::connection::Base;
 use super::connection::legacy::commit_nothing;
 use super::connection::statements::numbers;
 use super::failure::{Failed, failure, not_applied, rows_are_lost, without_rows};
+use super::transaction::Cause;
 use super::{Attempt, Changes, Session};
 use crate::client::{Conn, Member, Role, members};
 use crate::db::sql::Statement;
@@ -127,7 +128,18 @@ pub(super) fn await_undecided(session: &Session, deadline: Instant) -> Result<()
     Ok(())
 }
 
-/// Fails if the transaction that a ROLLBACK has just ended without its connection may have read a lost commit. Success would let
+/// Completes an empty COMMIT. It needs no replay after a failover, which would fail if the lock's next holder has committed.
+#[cold]
+pub(super) fn await_base(session: &mut Session, deadline: Instant) -> Result<()> {
+    // The leader holds any statement until the base is durable.
+    if session.leader.command("SELECT 1", &[], deadline).is_ok() {
+        return Ok(());
+    }
+    session.leader.close();
+    confirm_base(session, deadline).inspect_err(|error| session.leader.abandon(error.message(), Cause::of(error)))
+}
+
+/// Fails if the transaction that has just ended without its connection may have read a lost commit. Success would let
 /// the program trust what it has read. A pipelined transaction promises nothing before its commit.
 #[cold]
 pub(super) fn confirm_base(session: &mut Session, deadline: Instant) -> Result<()> {

@@ -45,6 +45,7 @@ pub(in crate::db) fn resume(session: &mut Session, saved: &str, deadline: Instan
                 Cause::Resumed
             },
         };
+        session.leader.unconfirmed_base = saved.base;
     }
     session.state = ConnectionState::resumed(saved);
     Ok(())
@@ -56,6 +57,10 @@ pub(in crate::db) fn report(session: &Session) -> StateReport {
     session.settings.foreign_keys.save(&mut saved);
     saved.add_if(Flag::InTransaction, session.in_transaction());
     saved.add_if(Flag::MayBeCommitted, loss == Some(Cause::UnknownCommit));
+    saved.base = match loss {
+        Some(_) => session.leader.unconfirmed_base,
+        None => session.leader.pending_base(),
+    };
     saved.busy = session.settings.busy.limit();
     StateReport {
         in_transaction: session.in_transaction(),

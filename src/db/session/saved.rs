@@ -3,16 +3,20 @@
 //! The text is empty for a new session. Otherwise it is `1 FLAGS ROWID BUSY_MS`, followed by `;` and a PRAGMA for each setting. 1 is
 //! the format, and a `BUSY_MS` of -1 means that no PRAGMA has set a timeout. Other releases read the text, so the flags keep their
 //! values. The text may be forged, so it can only express what SQL and a lost connection can cause.
+//!
+//! If the open transaction has read pending commits, `;/*base TERM INDEX*/` follows the numbers. 0.10 skips that as a comment.
 
 use std::time::Duration;
 
+use super::connection::Base;
 use crate::db::sql::{Kind as Sql, Lifetime, statements};
 use crate::error::{Error, Result};
 
 /// The limit of the text in bytes.
 const LONGEST: usize = 2048;
-/// The bytes of that limit that are reserved for the four numbers.
-const LONGEST_HEAD: usize = 48;
+/// The bytes of that limit that are reserved for the four numbers and the base.
+const LONGEST_HEAD: usize = 100;
+const BASE: &str = "/*base ";
 
 #[derive(Clone, Copy)]
 pub(super) enum Flag {
@@ -30,9 +34,10 @@ pub(super) enum Flag {
 
 const ALL_FLAGS: u16 = 2 * Flag::KeysDefaultRead as u16 - 1;
 
-#[derive(Default, PartialEq, Eq)]
+#[derive(Default)]
 pub(super) struct Saved {
     flags: u16,
+    pub(super) base: Option<Base>,
     pub(super) rowid: i64,
     pub(super) busy: Option<Duration>,
     /// The name and the SQL of each setting.
@@ -58,11 +63,12 @@ impl Saved {
     }
 
     pub(super) fn text(&self) -> String {
-        if *self == Self::default() {
+        if self.flags == 0 && self.rowid == 0 && self.busy.is_none() && self.pragmas.is_empty() {
             return String::new();
         }
         let busy = self.busy.map_or(-1, |time| time.as_millis().cast_signed());
         let mut text = format!("1 {} {} {busy}", self.flags, self.rowid);
+        text.extend(self.base.map(|Base { term, index }| format!(";{BASE}{term} {index}*/")));
         text.extend(self.pragmas.iter().flat_map(|(_, sql)| [";", sql.as_str()]));
         text
     }
@@ -91,11 +97,24 @@ impl Saved {
             }
             _ => None,
         });
+        let base = match sql.strip_prefix(BASE) {
+            Some(rest) => Some(parse_base(rest)?),
+            None => None,
+        };
         Some(Self {
+            base,
             flags: flags.parse().ok().filter(|flags| *flags <= ALL_FLAGS)?,
             rowid: rowid.parse().ok()?,
             busy: u64::try_from(busy.parse::<i32>().ok()?).ok().map(Duration::from_millis),
             pragmas: pragmas.collect::<Option<_>>()?,
         })
     }
+}
+
+fn parse_base(text: &str) -> Option<Base> {
+    let (term, index) = text.split_once("*/")?.0.split_once(' ')?;
+    Some(Base {
+        term: term.parse().ok()?,
+        index: index.parse().ok()?,
+    })
 }

@@ -449,7 +449,7 @@ fn fingerprint(from: &mut Cursor<'_>) -> Result<Fingerprint, Malformed> {
         checksum,
         index,
         changed,
-        has_lock: lock != 0,
+        has_lock: lock & 1 != 0,
         is_early: lock & 2 != 0,
     })
 }

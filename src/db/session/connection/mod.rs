@@ -297,11 +297,7 @@ impl Connection {
 
     /// Forgets the connection, and returns its socket. The caller decides what becomes of `transaction`.
     pub(in crate::db) fn close(&mut self) -> Option<Conn> {
-        let early = self.fingerprint().filter(|it| it.is_early && self.is_inside());
-        let base = early.zip(self.writer()).map(|(early, writer)| Base {
-            term: writer.term,
-            index: early.index,
-        });
+        let base = self.pending_base();
         let conn = std::mem::take(&mut self.live).conn?;
         self.unconfirmed_base = base;
         self.was_abandoned = conn.is_abandoned;
@@ -410,6 +406,20 @@ impl Connection {
 
     pub(super) fn fingerprint(&self) -> Option<Fingerprint> {
         self.live.fingerprint
+    }
+
+    /// Returns the base that was still pending at the leader's last answer.
+    pub(super) fn pending_base(&self) -> Option<Base> {
+        let early = self.fingerprint().filter(|it| it.is_early && self.is_inside())?;
+        self.writer().map(|writer| Base {
+            term: writer.term,
+            index: early.index,
+        })
+    }
+
+    /// Returns true if the leader has answered an empty COMMIT before its base was durable. [protocol 5.4]
+    pub(super) fn has_left_base(&self) -> bool {
+        self.fingerprint().is_some_and(|it| it.is_early && !it.has_lock)
     }
 
     pub(super) fn note_fingerprint(&mut self, fingerprint: Option<Fingerprint>) {
