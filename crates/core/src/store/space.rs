@@ -1,7 +1,8 @@
 //! Keeps a full disk usable in file mode, and reports the disk's state.
 //!
 //! A deletion needs space before it frees any: in the log, and for its pages in the next checkpoint. So the node refuses other
-//! writes while some is left, and keeps a *reserve* allocated, which no other program can take. All sizes count blocks.
+//! writes while some is left, and keeps a *reserve* allocated. Another program can take only the part that the node has
+//! just released for a write. All sizes count blocks.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
