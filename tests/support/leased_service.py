@@ -12,9 +12,9 @@ from pathlib import Path
 
 import libdqlitepy
 
-from . import free_address, wait_until
 from .banks import FAULTS
-from .waiting import BUSY, NODE_TIMEOUT
+from .network import free_address
+from .waiting import BUSY, NODE_TIMEOUT, wait_until
 
 PATIENCE = NODE_TIMEOUT * BUSY
 

@@ -224,9 +224,9 @@ export class Transaction extends Inside {
     if (wasOpen && this.#attempt.lostBase) throw this.#attempt.lostBase;
   }
 
-  /** The same as `rollback`. */
+  /** Like `rollback`, but never fails, so a `finally` block need not await it. */
   close(): Promise<void> {
-    return this.rollback();
+    return this.#attempt.rollback();
   }
 
   [Symbol.asyncDispose](): Promise<void> {

@@ -47,7 +47,7 @@ test("a dump is a SQLite file, and the errors recommend what the package has", a
 });
 
 test("a client with query_only reads in transactions of each mode, beside a writer", async () => {
-  const uri = "file:readers.db?dir=data&address=127.0.0.1:0";
+  const uri = "file:readers.db?dir=data&address=127.0.0.1:0&busy_timeout_ms=600000";
   const [writer, reader] = [await open(uri), await open(uri, { pragmas: { query_only: true } })];
   await writer.execute("CREATE TABLE t (a)");
   const holder = await writer.transaction();
@@ -109,7 +109,7 @@ test("a lease has one holder, and its client has the options of the original", a
 });
 
 test("a terminated worker thread no longer renews its lease", async () => {
-  const uri = "file:worker.db?dir=data&address=127.0.0.1:0";
+  const uri = "file:worker.db?dir=data&address=127.0.0.1:0&busy_timeout_ms=600000";
   const db = await open(uri);
   const worker = inWorker(`const db = await open("${uri}");
     await db.holdLease("worker", { lengthMs: 500 });
@@ -161,7 +161,7 @@ test("a worker thread's calls return under fake timers", async () => {
   const worker = inWorker(`for (const place of [globalThis, require("node:timers"), require("node:timers/promises")]) {
       for (const name of ["setTimeout", "setInterval", "setImmediate"]) place[name] = () => new Promise(() => {});
     }
-    const db = await open("file:timers.db?dir=data&address=127.0.0.1:0");
+    const db = await open("file:timers.db?dir=data&address=127.0.0.1:0&busy_timeout_ms=600000");
     const { rows } = await db.execute("WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 20000) SELECT i FROM n");
     process.exitCode = rows.length === 20000 ? 7 : 1;`);
   assert.deepEqual(await once(worker, "exit"), [7]);

@@ -229,8 +229,15 @@ async function refuse(tx) {
   await input.next();
   throw new Error(`refused ${count}`);
 }
+async function closeAndRepeat() {
+  const tx = await db.transaction();
+  const error = await refuse(tx).catch((it) => it);
+  await tx.close();
+  if (error.message === "refused 1") return await closeAndRepeat();
+  throw error;
+}
 for (let calls = 0; calls < 2; calls++) {
-  await db.runTransaction(refuse).catch((error) => console.log(error.message));
+  await CALL.catch((error) => console.log(error.message));
   await input.next();
 }
 """
@@ -238,4 +245,11 @@ for (let calls = 0; calls < 2; calls++) {
 
 @pytest.mark.long
 def test_an_error_that_rests_on_a_lost_commit_is_not_passed_on(app, tmp_path):
-    check_repeats_after_lost_base(["node", "--input-type=module", "-e", REFUSAL], tmp_path, cwd=app)
+    program = REFUSAL.replace("CALL", "db.runTransaction(refuse)")
+    check_repeats_after_lost_base(["node", "--input-type=module", "-e", program], tmp_path, cwd=app)
+
+
+@pytest.mark.long
+def test_closing_a_transaction_does_not_report_a_lost_commit(app, tmp_path):
+    program = REFUSAL.replace("CALL", "closeAndRepeat()")
+    check_repeats_after_lost_base(["node", "--input-type=module", "-e", program], tmp_path, cwd=app)
