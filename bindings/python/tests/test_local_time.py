@@ -3,6 +3,7 @@
 import os
 from contextlib import closing
 
+import pytest
 from support import free_address
 from support.seeds import chosen_seed
 from support.sharing import Interpreter
@@ -58,3 +59,40 @@ def test_a_program_has_its_own_zone_on_every_node(tmp_path, monkeypatch):
             assert ["UTC-08:00" in str(client.status(members[0])), "UTC-03:30/-02:30" in str(client.status(members[1]))] == [
                 True
             ] * 2
+
+
+FORKS = """
+import signal, threading, time
+
+def convert(c):
+    numbers = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 20000)"
+    while not is_over.is_set():
+        c.execute(f"{numbers} SELECT count(datetime(i * 999, 'unixepoch', 'localtime')) FROM n").fetchall()
+        has_converted.set()
+
+def child_converts():
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+    if (child := os.fork()) == 0:
+        signal.alarm(20)
+        time.localtime()
+        os._exit(0)
+    return os.waitpid(child, 0)[1] == 0
+
+is_over, has_converted = threading.Event(), threading.Event()
+"""
+
+
+@pytest.mark.parametrize("client_has_node", [pytest.param(False, marks=pytest.mark.long), True])
+def test_a_forked_child_can_convert_times_although_the_node_was_converting_one(tmp_path, monkeypatch, client_has_node):
+    monkeypatch.setenv("PYTHONPATH", os.path.dirname(db.__path__[0]), prepend=os.pathsep)
+    keys = {"dir": str(tmp_path), "address": (address := free_address())}
+    with closing(Interpreter()) as origin:
+        origin(FORKS)
+        host, worker = origin.fork(), origin.fork()
+        host(f"first = db.open('app.db', **{keys})")
+        # Only a process that shares a node sends its zone.
+        place = keys if client_has_node else {"cluster": [address]}
+        worker(f"threading.Thread(target=lambda: convert(db.open('app.db', **{place}))).start()")
+        assert worker("has_converted.wait(60)")
+        assert host("all(child_converts() for _ in range(60))")
+        worker("is_over.set()")

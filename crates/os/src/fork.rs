@@ -41,7 +41,7 @@ extern "C" fn watch_forks() {
 }
 
 /// Runs `work` while no thread forks. It must be short, and must not call this function.
-pub(crate) fn delay_forks<T>(work: impl FnOnce() -> T) -> T {
+pub fn delay_forks<T>(work: impl FnOnce() -> T) -> T {
     struct Delay;
     impl Drop for Delay {
         fn drop(&mut self) {
