@@ -193,7 +193,7 @@ pub extern "C" fn dqlitepy_queue_lease_acquire(queue: dqlitepy_handle, token: u6
 /// @since 0.11.0
 #[unsafe(no_mangle)]
 pub extern "C" fn dqlitepy_queue_lease_release(queue: dqlitepy_handle, token: u64, lease: dqlitepy_handle) -> c_int {
-    guard_release([queue, lease], || {
+    guard_always_on([queue, lease], || {
         let lease = object::<Lease>(lease)?;
         submit_call(queue, token, move || lease.release().map(|()| Outcome::Done))
     })
