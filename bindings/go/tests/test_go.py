@@ -13,17 +13,17 @@ import libdqlitepy
 import pytest
 from support import ROOT, free_address, go, wait_until
 from support.ancestors import cluster_id, record_ancestor
-from support.banks import FAULTS, Host, run_bank
+from support.banks import Host, run_bank
 from support.godqlite import Demo
+from support.leased_service import check_service_outlives_leaders, host_uri
 from support.lost_bases import check_repeats_after_lost_base
 from support.projects import project
 from support.seeds import chosen_seed
-from support.waiting import BUSY, NODE_TIMEOUT
+from support.waiting import NODE_TIMEOUT
 from support.worker_reads import READS, serving_reads
 
 # One worker compiles the package once.
 pytestmark = [pytest.mark.needs("go", "pkg-config"), pytest.mark.xdist_group("go")]
-PATIENCE = NODE_TIMEOUT * BUSY
 
 MIGRATING = """package main
 
@@ -41,10 +41,6 @@ func main() {
 
 def samples(page):
     return re.findall(r"```go\n(.*?)```", (ROOT / "docs/using" / page).read_text(), re.DOTALL)
-
-
-def host_uri(folder, address, addresses):
-    return f"file:app.db?dir={folder}/{address}&address={address}&cluster={','.join(addresses)}&timeout_ms={PATIENCE * 1000}"
 
 
 @pytest.fixture(scope="module")
@@ -143,59 +139,7 @@ def test_a_program_of_go_dqlite_moves(run, program, tmp_path, request):
 
 @pytest.mark.long
 def test_a_service_outlives_its_leaders(program, tmp_path):
-    """The job reads and writes in separate transactions, so a second holder would store a number twice."""
-    addresses, hosts = [free_address() for _ in range(3)], {}
-
-    def events(kind, among=addresses):
-        lines = [line.split() for address in among for line in (tmp_path / f"{address}.log").read_text().split("\n")[:-1]]
-        return [words[1:] for words in lines if words[0] == kind]
-
-    def seen(address):
-        return [int(count) for count, _ in events("saw", [address])]
-
-    def start(address):
-        with (tmp_path / f"{address}.log").open("a") as log:
-            hosts[address] = subprocess.Popen([*program("service"), host_uri(tmp_path, address, addresses)], stdout=log)
-        stack.enter_context(hosts[address])
-        stack.callback(hosts[address].kill)
-
-    def wait_for_ticks(among):
-        goal = len(events("tick", among)) + 3
-        wait_until(lambda: len(events("tick", among)) >= goal, PATIENCE)
-        newest = max(int(n) for n, _ in events("tick"))
-        wait_until(lambda: events("failed") or all(max(seen(it), default=0) >= newest for it in among), PATIENCE)
-        assert events("failed") == []
-
-    with ExitStack() as stack, libdqlitepy.Client(addresses, timeout_ms=PATIENCE * 1000) as client:
-        for address in addresses:
-            start(address)
-        starts = len(addresses)
-        for number in range(16):
-            wait_until(lambda: len(events("ready")) == starts, PATIENCE)  # noqa: B023
-            wait_until(lambda: [member.role for member in client.cluster()] == [libdqlitepy.VOTER] * 3, PATIENCE)
-            wait_for_ticks(addresses)
-            # Each fault hits the leader. In every other round the holder's host is made the leader first.
-            if number % 2:
-                holder = max(addresses, key=lambda it: max((int(n) for n, _ in events("tick", [it])), default=0))
-                if client.leader() != holder:
-                    client.transfer(next(member.id for member in client.cluster() if member.address == holder))
-            leader, fault = client.leader(), FAULTS[number % len(FAULTS)]
-            hosts[leader].send_signal(fault)
-            wait_for_ticks([it for it in addresses if it != leader])
-            if fault == signal.SIGSTOP:
-                hosts[leader].send_signal(signal.SIGCONT)
-                continue
-            assert hosts[leader].wait(PATIENCE) == (-fault if fault == signal.SIGKILL else 0)
-            start(leader)
-            starts += 1
-        wait_for_ticks(addresses)
-        acknowledged = {(int(n), int(lease)) for n, lease in events("tick")}
-        with closing(libdqlitepy.open("app.db", cluster=addresses)) as db:
-            stored = db.execute("SELECT n, lease FROM tick ORDER BY rowid").fetchall()
-        assert events("failed") == [] and events("fenced")
-    assert all(seen(it) == sorted(seen(it)) for it in addresses) and all(count == last for count, last in events("saw"))
-    numbers, leases = zip(*stored, strict=True)
-    assert numbers == tuple(range(1, len(stored) + 1)) and list(leases) == sorted(leases) and acknowledged <= set(stored)
+    check_service_outlives_leaders(program("service"), tmp_path)
 
 
 @pytest.mark.long
