@@ -1,7 +1,7 @@
 // Holds a lease (docs/using/leases.md).
 
 import { hostname } from "node:os";
-import { checkMilliseconds, checkText } from "./errors.js";
+import { checkMilliseconds, checkText, misuse } from "./errors.js";
 import * as library from "./library.js";
 import { ask, check, declare, failure, hasCode, output } from "./library.js";
 import type { Session } from "./session.js";
@@ -126,6 +126,11 @@ export async function hold<DB extends Closable>(
 ): Promise<Held<DB>> {
   checkText("the name", name);
   checkMilliseconds("lengthMs", lengthMs);
+  if (source.isFenced) {
+    throw misuse(
+      "a session has one fence, so the new lease's client would outlast this one's. What to do: use the original client",
+    );
+  }
   return await source.run(signal, async (signal) => {
     const candidate = new Candidate(source.anchor, name, lengthMs);
     try {
@@ -133,7 +138,8 @@ export async function hold<DB extends Closable>(
       return new Held(source, candidate, clientOf(source.fenced((session) => candidate.fence(session))), number);
     } catch (error) {
       // An aborted attempt may still succeed. If this release fails, the grant expires.
-      candidate.end().catch(() => {});
+      const ending = candidate.end().catch(() => {});
+      ending.then(source.attach(() => ending));
       throw error;
     }
   });

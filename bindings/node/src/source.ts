@@ -35,6 +35,10 @@ export class Source {
     return this.origin.anchor;
   }
 
+  get isFenced(): boolean {
+    return this.fence !== undefined;
+  }
+
   /** Returns a source whose sessions pass through `fence`. It borrows the anchor, so close it before this one. */
   fenced(fence: (session: Session) => void): Source {
     return new Source(this.origin, fence);
@@ -81,6 +85,6 @@ export class Source {
       await Promise.allSettled(all.map(async (end) => await end()));
     }
     await others;
-    if (!this.fence) await this.anchor.close();
+    if (!this.isFenced) await this.anchor.close();
   }
 }

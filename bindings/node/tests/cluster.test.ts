@@ -93,6 +93,7 @@ test("a lease has one holder, and its client has the options of the original", a
   assert.ok(first.remainingMs > 0 && !first.signal.aborted);
   const signal = AbortSignal.timeout(300);
   await assert.rejects(db.holdLease("job", { signal }), isReasonOf(signal));
+  await assert.rejects(first.db.holdLease("other"), { ...MISUSE, message: /one fence/ });
   const waiting = db.holdLease("job", { lengthMs: 600_000 });
   await first.db.execute("CREATE TABLE t (a)");
   await Promise.all([first.release(), first.release()]);
@@ -106,6 +107,18 @@ test("a lease has one holder, and its client has the options of the original", a
   await (await other.holdLease("job", { signal: AbortSignal.timeout(60_000) })).release();
   for (const lengthMs of [-1, 0.5, 2 ** 32]) await assert.rejects(other.holdLease("job", { lengthMs }), RangeError);
   await assert.rejects(other.holdLease(""), { code: "DQLITEPY_INVALID" });
+});
+
+test("an aborted wait leaves no lease behind", async () => {
+  const db = await fresh();
+  for (let turns = 0; turns < 8; turns++) {
+    const controller = new AbortController();
+    const held = db.holdLease("aborted", { lengthMs: 600_000, signal: controller.signal }).catch(() => undefined);
+    for (let left = turns ** 3; left > 0; left--) await setImmediate();
+    controller.abort();
+    await (await held)?.release();
+    await (await db.holdLease("aborted", { signal: AbortSignal.timeout(60_000) })).release();
+  }
 });
 
 test("a terminated worker thread no longer renews its lease", async () => {
