@@ -3,7 +3,7 @@
 import json
 import mmap
 import os
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from urllib.request import urlopen
 
@@ -78,6 +78,39 @@ def test_volumes_that_are_mounted_later_are_replicated(host, tmp_path):
     with mounted(host.folder / "settings", "--bind", tmp_path / "outside"):
         committing(host, "for text in ('a', 'bb', 'ccc'): Path('settings').write_text(text); check('settings')")
     assert stored_paths(host) == ["my media", "my media/a", "my media/b", "my media/hidden", "settings"]
+
+
+@as_root
+def test_files_that_a_volume_takes_along_stay_stored(host):
+    """A write after the unmount makes `run` look at the path, as an event that it reads late does."""
+    media = host.folder / "media"
+    media.mkdir()
+    active(start(host))
+    with ExitStack() as files:
+        with mounted(media, "-t", "tmpfs", "none"):
+            script(host, "os.mkdir('media/new'); [Path('media', name).touch() for name in ('a', 'new/b', 'c')]; commit()")
+            held = [files.enter_context(open(media / name, "ab", buffering=0)) for name in ("a", "new/b")]
+        for file in held:
+            file.write(b"x")
+    script(host, "commit()")
+    assert stored_paths(host) == ["media", "media/a", "media/c", "media/new", "media/new/b"]
+    script(host, "Path('media/a').touch(); commit(); os.remove('media/a'); Path('media/new').touch(); commit()")
+    assert stored_paths(host) == ["media", "media/c", "media/new"]
+    script(host, "os.remove('media/new'); os.rmdir('media'); commit()")
+    assert stored_paths(host) == []
+
+
+@as_root
+@pytest.mark.long
+def test_a_later_volume_that_is_missing_at_a_restart_is_no_deletion(host):
+    (host.folder / "media").mkdir()
+    (host.folder / "other").touch()  # a folder without any file counts as missing anyway
+    active(start(host, lease="6s"))
+    with mounted(host.folder / "media", "-t", "tmpfs", "none"):
+        script(host, "Path('media/a').write_text('kept'); commit()")
+        host.kill()  # after an orderly end, no missing file counts as deleted
+    script(active(start(host, lease="6s")), "commit()")
+    assert stored_paths(host) == ["media", "media/a", "other"] and (host.folder / "media/a").read_text() == "kept"
 
 
 @as_root

@@ -42,7 +42,7 @@ pub(crate) struct Index {
     pub(crate) is_intact: bool,
     /// The program has ended with all of its changes stored. So what the next `run` misses was not deleted by the program.
     pub(crate) is_finished: bool,
-    /// How many file systems were mounted in the folder then.
+    /// How many file systems were mounted in the folder while the program ran, at most.
     pub(crate) volumes: u8,
     /// The folder may have lost writes in a boot, and has not been repaired yet.
     pub(crate) has_booted: bool,

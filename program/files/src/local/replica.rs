@@ -69,6 +69,10 @@ pub(crate) struct Replica {
     pub(crate) is_mounted: bool,
     /// A volume that lies on top of the mount, so that this host sees none of its files.
     pub(crate) unseen_volume: Option<PathBuf>,
+    /// The mount points in the folder at the last look.
+    volumes: BTreeSet<PathBuf>,
+    /// The stored paths that a volume has hidden or taken along. They are missing, but nobody has deleted them.
+    pub(crate) displaced: BTreeSet<PathBuf>,
     /// When this process began to change the folder, in nanoseconds since 1970.
     pub(crate) started: i64,
     pub(crate) checkpoints: Checkpoints,
@@ -105,6 +109,8 @@ impl Replica {
             root: Directory(root),
             root_path: rule.root.clone(),
             gate,
+            volumes: mount_points(&selection.root),
+            displaced: BTreeSet::new(),
             selection: selection.reaching(rule),
             is_complete: false,
             is_mutable: false,
@@ -204,6 +210,9 @@ impl Replica {
         if std::mem::take(&mut *self.gate.volumes.has_changed()) {
             self.watch_volumes();
         }
+        for path in &vacated {
+            self.displaced.remove(path);
+        }
         vacated
     }
 
@@ -214,17 +223,30 @@ impl Replica {
             self.unseen_volume = volumes.find(|path| path.as_os_str().is_empty() || !self.selection.excludes(path));
         }
         let is_file = |path: &Path| matches!(self.root.find(path), Ok(Some((_, found))) if found.is_file());
-        let points = mount_points(&self.selection.root).into_iter();
-        let points = points
+        let volumes = mount_points(&self.selection.root);
+        let points = volumes
+            .iter()
             .filter(|path| !self.selection.excludes(path))
-            .map(|path| (is_file(&path), path));
+            .map(|path| (is_file(path), path.clone()));
         let former = std::mem::replace(&mut self.watcher.mount_points, points.collect());
         let all = former.iter().chain(&self.watcher.mount_points);
         let mut paths: Paths = all.map(|(_, path)| (path.clone(), Look::Tree)).collect();
         let faults = self.expand(&mut paths);
         mark_all(&mut self.watcher.changed, faults.keys(), Look::Tree);
-        paths.retain(|path, _| !matches!(self.root.find(path), Ok(None)));
-        mark_all(&mut self.watcher.changed, paths.keys(), Look::Times);
+        let switched = Vec::from_iter(volumes.symmetric_difference(&self.volumes));
+        for path in paths.into_keys() {
+            if !matches!(self.root.find(&path), Ok(None)) {
+                self.displaced.remove(&path);
+                mark(&mut self.watcher.changed, path, Look::Times);
+            } else if switched.iter().any(|point| path.starts_with(point)) {
+                self.displaced.insert(path);
+            }
+        }
+        // The next start must not take the files of a later volume for deleted, if that volume is missing then.
+        if !self.is_mounted && switched.iter().any(|point| !self.selection.excludes(point)) {
+            self.index.volumes = self.index.volumes.max(self.count_volumes());
+        }
+        self.volumes = volumes;
     }
 
     /// A stored path stays replicated if the patterns of `--files` change, so that no host gets an outdated copy.

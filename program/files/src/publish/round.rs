@@ -91,6 +91,7 @@ impl<'a> Round<'a> {
                     .is_some_and(|path| path.starts_with(vacated))
             };
             if missed.is_empty() || !self.replica.drain().iter().any(explains_miss) {
+                self.spare_displaced();
                 return Ok(());
             }
             paths = std::mem::take(&mut self.replica.watcher.changed);
@@ -104,6 +105,19 @@ impl<'a> Round<'a> {
             known.is_some()
         });
         Ok(())
+    }
+
+    /// Withdraws the deletions of paths that a volume has hidden or taken along, unless their directory goes too. Call it after
+    /// `drain`, which notices such a volume.
+    fn spare_displaced(&mut self) {
+        let missing = self.staged.iter().filter(|it| it.1.is_none()).map(|it| it.0);
+        let displaced = Vec::from_iter(missing.filter(|it| self.replica.displaced.contains(*it)).cloned());
+        // A directory precedes its entries.
+        for path in displaced {
+            if self.known(parent(&path)).is_some_and(|it| it.entry.is_directory()) {
+                self.staged.remove(&path);
+            }
+        }
     }
 
     pub(crate) fn examine_all(&mut self, mut paths: Paths) -> Result<()> {
