@@ -49,6 +49,16 @@ def set_back(node: Cluster, store: str) -> None:
     stop_and_copy(node[1], Path("volume"), node[1].dir)
 
 
+def stays_held_without_store(server: Server, folder: Folder, *options: str) -> None:
+    """A store on a disk that is not mounted looks empty."""
+    folder.root.rename("unmounted")
+    assert is_held(server, *options)
+    assert "is now empty or fails" in server.log()
+    assert server.stop() == 0
+    shutil.rmtree(folder.root)
+    Path("unmounted").rename(folder.root)
+
+
 @pytest.mark.parametrize(("remedy", "rows"), [("restore", "21"), ("backup", "1")])
 def test_a_volume_that_was_set_back_waits_for_a_decision(node: Cluster, folder: Folder, remedy: str, rows: str) -> None:
     server, backup = node[1], ("--backup", folder.name)
@@ -59,13 +69,7 @@ def test_a_volume_that_was_set_back_waits_for_a_decision(node: Cluster, folder: 
     assert server.stop() == 0
     ok(*advice(server, "extract"))
     assert Path("FOLDER/app.db").exists()
-    # A store on a disk that is not mounted looks empty.
-    folder.root.rename("unmounted")
-    assert is_held(server, *backup)
-    assert "is now empty or fails" in server.log()
-    assert server.stop() == 0
-    shutil.rmtree(folder.root)
-    Path("unmounted").rename(folder.root)
+    stays_held_without_store(server, folder, *backup)
     # Writes that make the log longer than the store's do not hide the loss.
     assert not is_held(server)
     sql(node, "CREATE TABLE t(a);" + INSERT * 40, "own.db")
@@ -118,6 +122,29 @@ def test_a_killed_container_does_not_serve_after_its_successor(folder: Folder, t
         ok("restore", old.list, folder.name, "--yes")
         write_and_wait(old, folder, 2, INSERT)
         assert query_backup(folder, ROWS) == [3]
+
+
+@pytest.mark.parametrize("cause", ["another cluster has continued its data", "its recovery has dropped them"])
+def test_each_hold_outlasts_a_restart_without_the_store(node: Cluster, folder: Folder, tmp_path: Path, cause: str) -> None:
+    server, backup = node[1], ("--backup", folder.name)
+    if "recovery" in cause:
+        set_back(node, folder.name)
+        ok("recover", server.dir, "--yes")
+    else:
+        sql(node, f"CREATE TABLE t(a); {INSERT}")
+        ok("backup", node.list, folder.name)
+        assert server.stop() == 0
+        (tmp_path / "new").mkdir()
+        with servers(tmp_path / "new", 1, "--restore-from", folder.name) as new:
+            sql(new, INSERT * 20)
+            ok("backup", new.list, folder.name, "--take-over")
+    assert is_held(server, *backup)
+    assert cause in server.log()
+    assert server.stop() == 0
+    stays_held_without_store(server, folder, *backup)
+    assert is_held(server, *backup)
+    ok("restore", node.list, folder.name, "--yes")
+    assert sql(node, ROWS) == "21" and not (server.dir / "backup-behind").exists()
 
 
 def test_a_held_node_with_a_list_takes_no_members(node: Cluster, folder: Folder, address: str) -> None:

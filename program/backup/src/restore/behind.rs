@@ -29,7 +29,8 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 /// A store that answers may need this long for the comparison, which lists every database.
 const COMPARE_WITHIN: Duration = Duration::from_secs(60);
-/// This file marks the directory that the store's notes `Ahead` are about. The right volume has the same cluster id.
+/// This file keeps the hold across a restart at which the store fails. It also marks the directory that the store's notes `Ahead`
+/// are about, because the right volume has the same cluster id.
 const WAS_BEHIND: &str = "backup-behind";
 
 /// Whose later writes the store has.
@@ -41,7 +42,7 @@ pub(crate) enum Behind {
     Recovered,
     /// Those of a cluster that began with the node's data.
     Replaced,
-    /// The node's own at an earlier start, and now the store fails or is empty.
+    /// Any of these at an earlier look, and now the store fails or is empty.
     Unconfirmed,
 }
 
@@ -72,16 +73,16 @@ pub fn hold(job: &Arc<Job>, directory: &str, address: &str, patience: Duration, 
     let began = Moment::now();
     while let Some(behind) = found {
         let mut message = explain(behind, &quoted(directory), address, &quoted(store));
+        was_behind = true;
+        // The next look tries the mark and the notes again, and a disk or a store that refuses them does not end the hold.
+        if !mark.exists() {
+            let _ = File::create(&mark).and_then(|_| File::open(directory)?.sync_all());
+        }
         if behind == Behind::Replaced && began.elapsed() >= patience {
             return Err(Failure::new(message));
         }
-        if behind == Behind::SetBack {
-            was_behind = true;
-            // The next look tries both again, and a disk or a store that refuses them does not end the hold.
-            let _ = File::create(&mark);
-            if in_time(job, COMPARE_WITHIN, &|| waiting(&message), note_setback).is_err() {
-                message += ". Those commands end the wait only once this node can write to the store";
-            }
+        if behind == Behind::SetBack && in_time(job, COMPARE_WITHIN, &|| waiting(&message), note_setback).is_err() {
+            message += ". Those commands end the wait only once this node can write to the store";
         }
         if !waiting(&message) {
             return Err(Failure::interrupted());
@@ -116,8 +117,8 @@ fn in_time<T: Send + 'static>(
     }
 }
 
-/// Compares the node with the store's newest histories. `was_behind` tells whether an earlier look has found this directory set
-/// back. Otherwise the store's notes are about another directory, and are deleted if this one lacks nothing.
+/// Compares the node with the store's newest histories. `was_behind` tells whether an earlier look has found this directory
+/// behind. Otherwise the store's notes are about another directory, and are deleted if this one lacks nothing.
 pub(crate) fn find(job: &Job, was_behind: bool) -> Result<Option<Behind>> {
     let (store, cluster) = (&*job.target.store, job.source.glance()?.cluster);
     let owners = Owners::load(store)?;
