@@ -104,6 +104,41 @@ with libdqlitepy.Node(address, folder + "/node") as node:
     run(program, address, TMPDIR=str(tmp_path / "scratch"))
 
 
+UNUSABLE_FOLDER = """
+import os, sys
+import libdqlitepy
+folder, address = sys.argv[1:]
+
+def folders():
+    links = [os.path.realpath(f"/proc/self/fd/{fd}") for fd in os.listdir("/proc/self/fd")]
+    return {os.path.dirname(link) for link in links if link.endswith("(deleted)") and not link.startswith("/memfd:")}
+
+def sets():
+    yield from ([os.urandom(20_000)] for _ in range(600))
+    found["batch"] = folders()
+
+found = {}
+with libdqlitepy.Node(address, folder + "/node") as node:
+    app = libdqlitepy.connect(node, "app.db", autocommit=True)
+    app.execute("CREATE TABLE t (a)")
+    app.executemany("INSERT INTO t VALUES (?)", sets())
+    rows = app.execute("SELECT a FROM t ORDER BY a")
+    found["sort"] = folders()
+    app.execute("SELECT 1").fetchall()
+    found["unread rows"] = folders()
+    assert len(rows.fetchall()) == 600
+    assert folder + "/node" in found["sort"] and all(it <= {folder + "/node"} for it in found.values()), found
+"""
+
+
+@pytest.mark.parametrize("chosen", ["missing", "file"])
+def test_rows_never_go_to_the_systems_folder_instead_of_a_chosen_one(address, tmp_path, chosen):
+    (tmp_path / "file").touch(0o700)
+    variables = {"TMPDIR": str(tmp_path / chosen), "SQLITE_TMPDIR": ""}
+    code, _, errors = support.run_python(UNUSABLE_FOLDER, tmp_path, address, variables=variables)
+    assert code == 0, errors
+
+
 def test_the_directory_of_a_stopped_node_is_not_used(run, address):
     program = f"""
 first = libdqlitepy.Node("{support.free_address()}", folder + "/first")

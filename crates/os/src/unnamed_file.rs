@@ -5,15 +5,23 @@ use std::fs::{self, File};
 use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process;
 
-/// Creates such a file in the directory that SQLite would choose (sqlite.org/tempfiles.html, section 5).
-pub fn temporary() -> Option<File> {
+/// Returns the directories that the user has chosen for temporary files. If there are any, no rows may go to the system's
+/// directories, because the chosen ones may be encrypted.
+pub fn chosen_directories() -> Vec<PathBuf> {
     let chosen = ["SQLITE_TMPDIR", "TMPDIR"].into_iter().filter_map(env::var_os);
-    let chosen = chosen.filter(|dir| !dir.is_empty());
-    let mut dirs = chosen.chain(["/var/tmp", "/usr/tmp", "/tmp", "."].map(Into::into));
-    dirs.find_map(|dir| create(dir.as_ref()).ok())
+    chosen.filter(|dir| !dir.is_empty()).map(PathBuf::from).collect()
+}
+
+/// Creates such a file in a chosen directory, or without one where SQLite would (sqlite.org/tempfiles.html, section 5).
+pub fn temporary() -> Option<File> {
+    let mut dirs = chosen_directories();
+    if dirs.is_empty() {
+        dirs.extend(["/var/tmp", "/usr/tmp", "/tmp", "."].map(PathBuf::from));
+    }
+    dirs.iter().find_map(|dir| create(dir).ok())
 }
 
 /// Creates such a file in `dir`, for reading and writing. Where O_TMPFILE does not work, the file has a name for a moment.

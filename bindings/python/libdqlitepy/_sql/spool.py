@@ -48,6 +48,9 @@ class Spool:
     def _open_file(self) -> None:
         """Leaves the rows in memory if no folder is writable, or if imports fail, as in a chroot or at the exit."""
         self._room = _MEMORY_BYTES
+        # tempfile would use the system's folder instead, although the chosen one may be encrypted.
+        if (chosen := os.environ.get("TMPDIR")) and not os.access(f"{chosen}/.", os.W_OK | os.X_OK):
+            return
         with suppress(OSError, ImportError):
             import tempfile  # noqa: PLC0415 (it is slow to import)
 
