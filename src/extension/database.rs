@@ -89,6 +89,7 @@ impl Database {
         let shares_access = |known: &Arc<Self>| Arc::ptr_eq(&known.access, &database.access) && !is_unused(known);
         // The connector outlives the connections. If none is open, the new one may use a new cluster at the same addresses.
         if database.settings.cluster.dir().is_none()
+            && !database.settings.keeps_cluster
             && is_unused(&database)
             && !open.iter().any(shares_access)
             && let Ok(connector) = database.access.connector(Instant::now())

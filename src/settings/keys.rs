@@ -113,6 +113,8 @@ pub(crate) struct Settings {
     pub(crate) fences: String,
     /// Whether `require_tls` is `no`, rather than missing.
     pub(crate) waives_tls: bool,
+    /// Whether the process stays with its cluster while it has no connection open. Django closes all after each request.
+    pub(crate) keeps_cluster: bool,
 }
 
 impl Settings {
@@ -135,6 +137,7 @@ impl Settings {
         if get("_dqlitepy_placeholder").is_none() {
             settings.local_file = doubt_about_file(path, opener);
         }
+        settings.keeps_cluster = keeps_cluster(pairs);
         // With these modes SQLite creates no file. A marker or a data directory stands for that file, but mere addresses do not.
         if settings.cluster.dir().is_none()
             && let Some((_, mode)) = pairs.iter().rfind(|(key, _)| key == "mode")
@@ -162,6 +165,7 @@ impl Settings {
             local_file: None,
             fences: checked_fences(fences)?,
             waives_tls: false,
+            keeps_cluster: false,
         })
     }
 
@@ -175,6 +179,7 @@ impl Settings {
         })?;
         Ok(Self {
             doubt: doubt(|key| key == "database").map(|doubt| format!("the marker {}: {doubt}", path.display())),
+            keeps_cluster: keeps_cluster(uri),
             ..settings
         })
     }
@@ -261,8 +266,14 @@ impl Settings {
             local_file: None,
             fences: checked_fences(get("fence").unwrap_or_default())?,
             waives_tls: access == Access::Waived,
+            keeps_cluster: false,
         })
     }
+}
+
+/// Only our backend for Django sets this parameter.
+fn keeps_cluster(uri: &[(String, String)]) -> bool {
+    uri.iter().any(|(key, _)| key == "_dqlitepy_keeps_cluster")
 }
 
 /// Returns true for the URI parameters of SQLite and of drivers.

@@ -72,6 +72,35 @@ def test_the_extension_refuses_another_project(node):
         assert process(f"sqlite3.connect(uri, uri=True).execute({READ!r}).fetchone()[0]") == "post"
 
 
+DJANGO = """
+import django.conf, django.db
+django.conf.settings.configure(DATABASES={{"default": {{"ENGINE": "libdqlitepy.django", **{settings}}}}})
+def request(sql):
+    try:
+        return django.db.connection.cursor().execute(sql).fetchall()
+    finally:
+        django.db.connection.close()
+"""
+
+
+@pytest.mark.parametrize("has_marker", [False, pytest.param(True, marks=pytest.mark.long)])
+def test_djangos_next_request_refuses_another_project(node, folder, has_marker):
+    if has_marker:
+        ok("marker", "app.db", "--cluster", node.list)
+    with contextlib.closing(Interpreter()) as process:
+        process(DJANGO.format(settings={"NAME": "app.db", "OPTIONS": {} if has_marker else {"cluster": node.list}}))
+        sql(node, f"{CREATE}; INSERT INTO t VALUES ('order')")
+        assert process(f"request({READ!r})") == [["order"]]
+        ok("backup", node.list, folder.name)
+        redeploy(node)
+        sql(node, f"{CREATE}; INSERT INTO t VALUES ('post')")
+        for statement in ("DELETE FROM t", READ):
+            with pytest.raises(Raised, match=REFUSAL):
+                process(f"request({statement!r})")
+        redeploy(node, "--restore-from", folder.name)
+        assert process(f"request({READ!r})") == [["order"]]
+
+
 def test_a_connection_follows_two_redeployments_without_a_volume(tmp_path, folder):
     ok("backup", "--create", folder.name)
     options = ("--restore-from", folder.name, "--backup", folder.name)

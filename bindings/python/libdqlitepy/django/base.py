@@ -97,6 +97,8 @@ def _uri(settings: Mapping[str, Any], fences: list[str]) -> str:
     # The library refuses a path whose folder has no effect. `alias=yes` says that NAME had no folder.
     if options and "/" not in os.fspath(settings["NAME"]):
         query["alias"] = "yes"
+    # The next request's connection must not follow another project that has taken the addresses.
+    query["_dqlitepy_keeps_cluster"] = "1"
     if fences:
         query["fence"] = ",".join(filter(None, [query.get("fence"), *fences]))
     return f"file://{quote(os.fsencode(path))}?{urlencode(query, quote_via=quote)}"
