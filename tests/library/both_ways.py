@@ -333,7 +333,8 @@ class World:
                 writer.executescript(f"PRAGMA writable_schema = ON; {edit}; PRAGMA writable_schema = RESET")
                 self.earn_credits()
                 with closing(libdqlitepy.open("edited.db", **keys)) as reader:
-                    reader.restrict("read_only")  # so that it gets no closed session's connection, with that one's schema
+                    if not self.leads:  # a follower learns of no edit, and a restricted session reuses no connection
+                        reader.restrict("read_only")
                     assert {reader.execute("SELECT * FROM edited").fetchone() for _ in range(20)} == {(1, default)}
 
     def do_own_write(self, pair):

@@ -3,6 +3,7 @@
 from contextlib import ExitStack, closing
 
 import libdqlitepy
+import pytest
 import support
 
 
@@ -38,3 +39,29 @@ def test_a_session_on_a_follower_reads_the_tables_of_a_new_database(tmp_path):
         create("audit", "users")
         for session in reader, limited:
             assert session.execute("SELECT a FROM users WHERE a > ?", [""]).fetchall() == [("users",)]
+
+
+@pytest.mark.parametrize("closes", [False, True])
+def test_a_reused_connection_has_the_edited_schema(tmp_path, closes):
+    def opened():
+        return closing(libdqlitepy.open("app.db", dir=tmp_path / "node", address=address, autocommit=True))
+
+    def insert():
+        with opened() as db:
+            db.execute("INSERT INTO t(a) VALUES (?)", [1])
+            return db.execute("SELECT b FROM t ORDER BY rowid DESC LIMIT 1").fetchone()[0]
+
+    address = support.free_address()
+    with ExitStack() as stack:
+        stack.callback(libdqlitepy.shutdown)
+        stack.enter_context(opened()).execute("CREATE TABLE t(a, b DEFAULT 0)")
+        for default in (1, 2, 3):
+            editor = libdqlitepy.connect(addresses=address, database="app.db", autocommit=True)
+            editor.execute("PRAGMA writable_schema = ON")
+            assert [insert() for _ in range(3)] == [default - 1] * 3
+            editor.execute(f"UPDATE sqlite_schema SET sql = 'CREATE TABLE t(a, b DEFAULT {default})'")
+            if closes:
+                editor.close()
+            else:
+                stack.callback(editor.close)
+            assert insert() == default
