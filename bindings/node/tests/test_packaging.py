@@ -130,10 +130,19 @@ def test_code_without_its_native_files_names_the_remedy(app, tmp_path):
         assert "--external:dqlitepy" in failure(tmp_path, "node", f"dist/{entry}.js")
 
 
+def test_a_package_from_another_system_names_the_remedy(app, tmp_path):
+    shutil.copytree(app / "node_modules/dqlitepy", tmp_path / "package")
+    (tmp_path / "node_modules").symlink_to(app / "node_modules")
+    manifest = json.loads((tmp_path / "package/package.json").read_text())
+    assert manifest["libc"] == ["glibc"]
+    (tmp_path / "package/package.json").write_text(json.dumps(manifest | {"libc": ["musl"]}))
+    assert "make musl" in re.search(r"^Error: .*", failure(tmp_path, "node", "package"), re.MULTILINE)[0]
+
+
+@pytest.mark.long
 @pytest.mark.needs("musl-gcc")
-def test_the_package_for_musl_refuses_glibc(app, tmp_path):
+def test_the_package_for_musl_refuses_glibc(tmp_path):
     """The platform comes from the library's header, so an empty library serves."""
-    assert json.loads((app / "node_modules/dqlitepy/package.json").read_text())["libc"] == ["glibc"]
     run(tmp_path, "musl-gcc", "-shared", "-Wl,--no-as-needed", "-xc", "/dev/null", "-o", "empty.so")
     archive = nodejs.archive(tmp_path / "empty.so")
     (tmp_path / "package.json").write_text("{}")
