@@ -8,7 +8,7 @@ import type { InArgs, InStatement, IntMode, ResultSet, Row, Value } from "./form
 import { Request, readResult, readResults } from "./format.js";
 import { type Held, hold } from "./lease.js";
 import { isRead, RUN, SHARED, WHOLE } from "./library.js";
-import { type Kind, Pool } from "./pool.js";
+import { asWriter, type Kind, Pool } from "./pool.js";
 import type { Session } from "./session.js";
 import type { Source } from "./source.js";
 import { Attempt, Inside, type ModeOrOptions, Transaction, type TransactionMode, transactionOptions } from "./transaction.js";
@@ -206,11 +206,27 @@ export class Client extends Executor {
     }
   }
 
-  /** @internal A transaction frees its session when it is aborted or forgotten, and leaves the single reads to the loop's body. */
+  /**
+   * @internal A transaction frees its session when it is aborted or forgotten. The turn ends with the first rows, because loops
+   * whose bodies need a turn would otherwise wait for each other.
+   */
   protected async *read(request: Request, signal?: AbortSignal): AsyncGenerator<Buffer> {
-    const tx = await this.transaction({ mode: "read", signal });
+    const session = await this.#pool.acquire("read", signal);
+    const attempt = new Attempt(this, session, { mode: "read", signal }, (isClean) => this.#pool.takeBack(session, isClean));
+    const tx = new Transaction(this.intMode, attempt);
+    const answers = tx.read(request);
     try {
-      yield* tx.read(request);
+      let first: IteratorResult<Buffer>;
+      // No closure may refer to `tx` or `answers`. The attempt's callback would share its scope, and so prevent their collection.
+      try {
+        await attempt.begin();
+        first = await answers.next();
+        if (!attempt.hasUnreadRows) await tx.rollback();
+      } finally {
+        this.#pool.endTurn("read");
+      }
+      yield first.value;
+      yield* answers;
     } finally {
       await tx.rollback();
     }
@@ -218,8 +234,8 @@ export class Client extends Executor {
 
   async #sendQueued(kind: Kind, how: number, request: Request, signal?: AbortSignal): Promise<Buffer> {
     const session = this.#pool.take(kind) ?? (await this.#pool.acquire(kind, signal));
-    const answer = this.closed ? Promise.reject(closed()) : session.request(how | SHARED, request, signal);
-    return await this.#releaseAfter(kind, session, answer);
+    const send = () => (this.closed ? Promise.reject(closed()) : session.request(how | SHARED, request, signal));
+    return await this.#releaseAfter(kind, session, kind === "write" ? asWriter(send, signal) : send());
   }
 
   async #releaseAfter(kind: Kind, session: Session, answer: Promise<Buffer>): Promise<Buffer> {

@@ -233,7 +233,12 @@ export async function migrate<S extends Schema>(
     const { rows } = await tx.execute<Recorded>(
       `SELECT hash, CAST(created_at AS REAL) AS time FROM ${table} WHERE time NOT NULL`,
     );
-    for (const { sql, hash, time } of missing(migrations, rows, config)) {
+    const others = await tx.execute(
+      "SELECT 1 FROM sqlite_master WHERE tbl_name != ? COLLATE NOCASE AND name NOT GLOB 'sqlite_*' LIMIT 1",
+      [name],
+    );
+    const isEmpty = rows.length === 0 && others.rows.length === 0;
+    for (const { sql, hash, time } of missing(migrations, rows, isEmpty, config)) {
       for (const part of sql) await tx.executeMultiple(part);
       await tx.execute(`INSERT INTO ${table} (hash, created_at) VALUES (?, ?)`, [hash, time]);
     }

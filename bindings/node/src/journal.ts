@@ -17,7 +17,7 @@ export interface Migration extends Recorded {
 export interface SkippedMigrations {
   /** Migrations to apply although newer ones are applied, by their files' names without ".sql". Recorded ones do not run again. */
   applySkipped?: readonly string[];
-  /** Migrations to record without running them, because the database has their changes already. */
+  /** Migrations to record without running them, because the database has their changes already. They run in an empty one. */
   markApplied?: readonly string[];
 }
 
@@ -42,7 +42,7 @@ function unrecorded(migrations: Migration[], records: Recorded[]): Migration[] {
 }
 
 /** Returns the migrations to record, without SQL if they must not run. Throws if one was skipped, and no option names it. */
-export function missing(migrations: Migration[], records: Recorded[], options: SkippedMigrations): Migration[] {
+export function missing(migrations: Migration[], records: Recorded[], isEmpty: boolean, options: SkippedMigrations): Migration[] {
   const { applySkipped = [], markApplied = [] } = options;
   if (!Array.isArray(applySkipped) || !Array.isArray(markApplied))
     throw new TypeError("the migrations' names must be in an array");
@@ -62,5 +62,6 @@ export function missing(migrations: Migration[], records: Recorded[], options: S
         "changed. What to do: name each in the option applySkipped, or in markApplied if the database has its changes",
     );
   }
-  return lacking.map((it) => (markApplied.includes(it.name) ? { ...it, sql: [] } : it));
+  // The option stays in the program, which later also creates new databases.
+  return lacking.map((it) => (markApplied.includes(it.name) && !isEmpty ? { ...it, sql: [] } : it));
 }

@@ -6,7 +6,11 @@ import { type Client, checkClient } from "./client.js";
 import { misuse } from "./errors.js";
 import type { Executor } from "./executor.js";
 import { type InArgs, quoted } from "./format.js";
-import type { Transaction, TransactionMode } from "./transaction.js";
+import { type Transaction, type TransactionMode, transactionOptions } from "./transaction.js";
+
+const STREAM_WITH_LOCK =
+  "Kysely runs no other query of a transaction until its stream ends, so a loop with one would keep the cluster's write lock " +
+  'for ever; nothing has run. What to do: use execute(), or stream outside the transaction or in one that is "read only"';
 
 /** Holds a session only during a transaction. Each use gets a new object. */
 class Connection implements kysely.DatabaseConnection {
@@ -15,6 +19,8 @@ class Connection implements kysely.DatabaseConnection {
   own?: Transaction;
   /** The transaction that `runTransaction` begins and ends in Kysely's place. */
   lent?: Executor;
+  /** Whether the latest of these transactions may write. */
+  mayWrite = false;
   #running?: AbortController;
 
   constructor(readonly client: Client) {}
@@ -32,6 +38,7 @@ class Connection implements kysely.DatabaseConnection {
   }
 
   async *streamQuery<R>(query: kysely.CompiledQuery, chunkSize = 100): AsyncGenerator<kysely.QueryResult<R>> {
+    if (this.mayWrite && this.#executor !== this.client) throw misuse(STREAM_WITH_LOCK);
     let rows: R[] = [];
     for await (const row of this.#executor.iterate<R>(query.sql, query.parameters as InArgs)) {
       if (rows.push(row) < chunkSize) continue;
@@ -96,7 +103,10 @@ export class DqlitepyDialect implements kysely.Dialect {
       acquireConnection: async () => new Connection(client),
       async beginTransaction(connection: Connection, settings) {
         if (connection.own) throw misuse("the connection has a transaction already");
-        if (!connection.lent) connection.own = await client.transaction(modeOf(connection, settings));
+        if (connection.lent) return;
+        const mode = modeOf(connection, settings);
+        connection.own = await client.transaction(mode);
+        connection.mayWrite = mode !== "read";
       },
       commitTransaction: (connection: Connection) => end(connection, "commit"),
       rollbackTransaction: (connection: Connection) => end(connection, "rollback"),
@@ -133,6 +143,7 @@ export function runTransaction<DB, T>(
     try {
       return await connection.client.runTransaction((tx) => {
         connection.lent = tx;
+        connection.mayWrite = transactionOptions(options ?? {}).mode !== "read";
         return bound.transaction().execute(work);
       }, options);
     } finally {

@@ -51,12 +51,27 @@ class Turns {
   }
 }
 
+/** The library runs 64 requests outside transactions at once. Those that wait for a write lock must leave some to the others. */
+const writers = new Turns(56);
+
+/** Runs a request that may wait for a write lock. All clients share these turns. */
+export async function asWriter<T>(send: () => Promise<T>, signal?: AbortSignal): Promise<T> {
+  signal?.throwIfAborted();
+  if (!writers.take()) await writers.wait(signal);
+  try {
+    return await send();
+  } finally {
+    writers.pass();
+  }
+}
+
 export class Pool {
   readonly #all = new Set<Session>();
   readonly #idle: Session[] = [];
   /** The sessions that are being opened or closed. */
   readonly #changes = new Set<Promise<unknown>>();
   readonly #turns: Record<Kind, Turns>;
+  readonly #mostIdle: number;
   #isClosed = false;
 
   constructor(
@@ -65,6 +80,7 @@ export class Pool {
   ) {
     const turns = () => new Turns(size);
     this.#turns = { read: turns(), write: turns(), readTransaction: turns(), writeTransaction: turns() };
+    this.#mostIdle = size * Object.keys(this.#turns).length;
   }
 
   /** Returns a session if that needs no wait. */
@@ -86,10 +102,18 @@ export class Pool {
     }
   }
 
-  /** `isClean` says that the session has no transaction and no state of its last user. */
   release(kind: Kind, session: Session, isClean: boolean): void {
-    if (isClean && !session.hasLostSettings) this.#idle.push(session);
+    this.takeBack(session, isClean);
+    this.endTurn(kind);
+  }
+
+  /** `isClean` says that the session has no transaction and no state of its last user. */
+  takeBack(session: Session, isClean: boolean): void {
+    if (isClean && !session.hasLostSettings && this.#idle.length < this.#mostIdle) this.#idle.push(session);
     else this.#discard(session);
+  }
+
+  endTurn(kind: Kind): void {
     this.#turns[kind].pass();
   }
 

@@ -4,7 +4,7 @@ import type { Request } from "./format.js";
 import * as library from "./library.js";
 import { type Completion, check, closeWithThread, declare, output, type Send, submit, succeeded } from "./library.js";
 
-const FOREIGN_KEYS_AT_COMMIT_STRICT = 4;
+const [FOREIGN_KEYS_AT_COMMIT_STRICT, FOREIGN_KEYS_POOLED] = [4, 6];
 const ROOM_SIZE = 64 * 1024;
 
 const C = {
@@ -118,6 +118,11 @@ export class Session {
 
   checkForeignKeysAtCommit(): void {
     check(C.setForeignKeys(this.#handle, FOREIGN_KEYS_AT_COMMIT_STRICT));
+  }
+
+  /** Keeps DROP TABLE from deleting the rows of other tables, whatever `PRAGMA foreign_keys` has said. */
+  forbidCascadingDrops(): void {
+    check(C.setForeignKeys(this.#handle, FOREIGN_KEYS_POOLED));
   }
 
   /** Returns false if the session has no used cluster, or was closed during its request. */

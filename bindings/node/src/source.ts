@@ -54,6 +54,8 @@ export class Source {
         const found = await run({ sql: "SELECT 1 FROM pragma_pragma_list WHERE name = lower(?)", args: [name] });
         if ((await readResult(found, "auto", "array")).rows.length === 0) throw misuse(`there is no PRAGMA ${name}`);
         await run(sql);
+        // Its ON only asks for enforcement, and the pool refuses the OFF with which a rebuild would begin.
+        if (name.toLowerCase() === "foreign_keys") session.forbidCascadingDrops();
       }
       return session;
     } catch (error) {

@@ -4,6 +4,7 @@ import { checkChoice, checkKeys, closed, DatabaseError, misuse } from "./errors.
 import { type CallOptions, Executor } from "./executor.js";
 import type { IntMode, Request } from "./format.js";
 import * as library from "./library.js";
+import { asWriter } from "./pool.js";
 import type { Rows, Session } from "./session.js";
 import { onAbort, withEither } from "./waiting.js";
 
@@ -64,10 +65,15 @@ export class Attempt {
     return this.#end !== undefined;
   }
 
+  get hasUnreadRows(): boolean {
+    return this.#unread.size > 0;
+  }
+
   async begin(): Promise<void> {
     const { mode, signal } = this.options;
     if (mode === "migration") this.session.checkForeignKeysAtCommit();
-    await this.#watched(() => this.session.request(BEGINS[mode], undefined, signal), signal);
+    const send = () => this.#watched(() => this.session.request(BEGINS[mode], undefined, signal), signal);
+    await (BEGINS[mode] === library.BEGIN ? asWriter(send, signal) : send());
     signal?.throwIfAborted();
     this.#forget = onAbort(signal, () => this.rollback());
   }

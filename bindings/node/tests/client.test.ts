@@ -196,6 +196,27 @@ test("reads do not queue behind writes that wait for the lock", async () => {
   assert.deepEqual(await stored(db), [-3, -2, -1, 1, 2, 3]);
 });
 
+test("waiting writes leave threads to reads and to the calls about the cluster", async () => {
+  const db = await withTable({ concurrency: 34 });
+  // With enough idle sessions, all writes reach the library's queue before the read.
+  const opened = await Promise.all(
+    ["read", "deferred"].flatMap((mode) => Array.from({ length: 34 }, () => db.transaction(mode as "read"))),
+  );
+  await Promise.all(opened.map((tx) => tx.rollback()));
+  const holder = await db.transaction();
+  const writes = Array.from({ length: 32 }, (_, at) => [insert(db, at), db.runTransaction((tx) => insert(tx, -1 - at))]).flat();
+  await setImmediate();
+  const options = { signal: AbortSignal.timeout(20_000) };
+  try {
+    await db.metrics(options);
+    assert.deepEqual((await db.execute("SELECT a FROM t", [], options)).rows, []);
+  } finally {
+    await Promise.all([holder.rollback(), ...writes]);
+  }
+  assert.equal((await stored(db)).length, 64);
+  await db.close();
+});
+
 test("a call keeps nothing of its signal, and its transaction's signal nothing of the call", async () => {
   const db = await fresh();
   const { signal: lasting } = new AbortController();

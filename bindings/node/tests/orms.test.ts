@@ -180,6 +180,35 @@ test("Drizzle's migrate names the skipped migrations, and its options apply or r
   assert.deepEqual(await ran(), [1, 4, 2, 5, 1]);
 });
 
+test("a migration that is marked as applied still runs in an empty database", async () => {
+  const [first, second] = ["CREATE TABLE a (x)", "CREATE TABLE b (x)"];
+  const [empty, pushed] = [await fresh(), await fresh()];
+  await pushed.execute(first);
+  // A call without migrations leaves only the table of their records.
+  await migrate(drizzle(empty), drizzleFolder());
+  for (const client of [empty, pushed]) {
+    await migrate(drizzle(client), { ...drizzleFolder([first], [second]), markApplied: ["m0"] });
+    assert.deepEqual(await column(client, "SELECT name FROM sqlite_master WHERE length(name) = 1"), ["a", "b"]);
+  }
+});
+
+test("the PRAGMA foreign_keys lets no DROP TABLE delete children", async () => {
+  const db = await fresh({ pragmas: { Foreign_Keys: "on" } });
+  await db.batch([...TABLES, ...FILL]);
+  await db.batch(rebuild("owner", 0));
+  assert.deepEqual(await column(db, COUNTS), [1, 1, 1]);
+  await db.executeMultiple(rebuild("owner", 0).join(";"));
+  await db.runTransaction((tx) => tx.executeMultiple(rebuild("pet", 1).join(";")));
+  await db.batch(rebuild("pet", 1), "migration");
+  await assert.rejects(db.execute("DROP TABLE owner"), BROKEN_KEY);
+  await assert.rejects(db.batch(["DROP TABLE owner"]), BROKEN_KEY);
+  await assert.rejects(db.executeMultiple("DROP TABLE owner"), BROKEN_KEY);
+  assert.deepEqual(await column(db, COUNTS), [1, 1, 1]);
+  await db.execute("DELETE FROM owner");
+  assert.deepEqual(await column(db, COUNTS), [0, 0, 0]);
+  await db.batch(["DROP TABLE owner", "DROP TABLE pet", "DROP TABLE toy"]);
+});
+
 test("Drizzle's migrations run once, whole, and keep the children of rebuilt tables", async () => {
   const db = drizzle(await fresh());
   // drizzle-kit switches foreign keys on again after the first table.

@@ -1,8 +1,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { setTimeout } from "node:timers/promises";
 import type { Client, Executor } from "dqlitepy";
 import { drizzle } from "dqlitepy/drizzle";
-import { DqlitepyDialect } from "dqlitepy/kysely";
+import { DqlitepyDialect, runTransaction } from "dqlitepy/kysely";
 import { customType, sqliteTable } from "drizzle-orm/sqlite-core";
 import { Kysely } from "kysely";
 import { column, fresh } from "./support.js";
@@ -65,6 +66,16 @@ test("no call reads a long result in one turn of the event loop", async () => {
   await db.close();
 });
 
+/** Waits until the node has an open transaction, or none. */
+async function untilOpen(db: Client, isWanted: boolean): Promise<void> {
+  const options = { signal: AbortSignal.timeout(60_000) };
+  const age = async () => Number(/^\w+oldest_transaction_seconds\S* (\S+)$/m.exec(await db.metrics(options))?.[1]);
+  while ((await age()) > 0 !== isWanted) {
+    gc?.();
+    await setTimeout(20);
+  }
+}
+
 test("an iterator frees its session at each kind of end, and its loop can call the client", async () => {
   const db = await fresh({ concurrency: 1 });
   await db.execute("CREATE TABLE t (a)");
@@ -76,12 +87,16 @@ test("an iterator frees its session at each kind of end, and its loop can call t
   const controller = new AbortController();
   const aborted = db.iterate(ENDLESS, [], { signal: controller.signal });
   await aborted.next();
+  await untilOpen(db, true);
   controller.abort();
+  await untilOpen(db, false);
   await assert.rejects(collect(db.iterate(`${NUMBERS} SELECT iif(i < 50000, i, json('x')) AS a FROM n`)), /malformed JSON/);
   await assert.rejects(aborted.next(), { name: "AbortError" });
   await (() => db.iterate(ENDLESS).next())();
-  const collector = setInterval(() => gc?.(), 20);
-  assert.deepEqual(await collect(db.iterate("SELECT a FROM t")).finally(() => clearInterval(collector)), [1]);
+  const short = db.iterate("SELECT a FROM t");
+  assert.deepEqual((await short.next()).value, { a: 1 });
+  await untilOpen(db, false);
+  assert.ok((await short.next()).done);
 
   // A write is committed before its first row.
   const written = db.iterate("INSERT INTO t VALUES (2), (3) RETURNING a");
@@ -90,6 +105,18 @@ test("an iterator frees its session at each kind of end, and its loop can call t
   await cut.next();
   await db.close();
   await assert.rejects(collect(cut), { code: "DQLITEPY_MISUSE" });
+});
+
+test("iterators do not wait for each other's loops", async () => {
+  const db = await fresh({ concurrency: 1 });
+  const options = { signal: AbortSignal.timeout(20_000) };
+  const nest = async (outer: string) => {
+    for await (const _ of db.iterate(outer, [], options)) {
+      await db.runTransaction((tx) => tx.execute("SELECT 1"), { mode: "read", ...options });
+      return await collect(db.iterate<{ a: number }>("SELECT 7 AS a", [], options));
+    }
+  };
+  assert.deepEqual(await Promise.all([ENDLESS, "SELECT 1", ENDLESS].map(nest)), [[7], [7], [7]]);
 });
 
 test("an iterator of a transaction allows other statements, and fails after its end", async () => {
@@ -107,12 +134,16 @@ test("an iterator of a transaction allows other statements, and fails after its 
   assert.deepEqual(await column(db, "SELECT a FROM u"), [0, 20_000, 40_000]);
 });
 
-test("Kysely streams, also in a transaction", async () => {
+test("Kysely streams, but not while it could keep the write lock for ever", async () => {
   const db = new Kysely<{ t: { a: number } }>({ dialect: new DqlitepyDialect(await filled({ concurrency: 1 })) });
   for await (const _ of db.selectFrom("t").select("a").stream()) break;
   assert.deepEqual(await collect(db.selectFrom("t").select("a").where("a", "<", 10).stream(7)), ALL.slice(0, 10));
-  await db.transaction().execute(async (tx) => {
-    await tx.deleteFrom("t").where("a", ">", 1).execute();
-    assert.deepEqual(await collect(tx.selectFrom("t").select("a").stream()), [0, 1]);
+  const streamed = (tx: typeof db) => collect(tx.selectFrom("t").select("a").where("a", "<", 2).stream());
+  assert.deepEqual(await db.transaction().setAccessMode("read only").execute(streamed), [0, 1]);
+  assert.deepEqual(await runTransaction(db, streamed, "read"), [0, 1]);
+  await assert.rejects(db.transaction().execute(streamed), /read only/);
+  await db.connection().execute(async (bound) => {
+    await assert.rejects(runTransaction(bound, streamed), /read only/);
+    assert.deepEqual(await streamed(bound), [0, 1]);
   });
 });
