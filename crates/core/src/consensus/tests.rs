@@ -105,6 +105,25 @@ fn only_a_lease_request_makes_a_voter_wait() {
 }
 
 #[test]
+fn a_promise_outlasts_its_lease_if_the_election_timeouts_differ() {
+    for timeouts in [[300, 300], [300, 3000], [3000, 300], [3000, 3000]] {
+        let [mut leader, mut voter] = [1, 2].map(|id| node(id, &[1, 2, 3]));
+        [
+            leader.cluster.standing.election_timeout,
+            voter.cluster.standing.election_timeout,
+        ] = timeouts;
+        // Only a distant voter is asked for a long promise.
+        leader.lease.round_trips.note(100);
+        begin_round(&mut leader);
+        let request = leader.lease.second_request(&leader.cluster, true).unwrap();
+        let answer = voter.receive_message(1, request, START).unwrap();
+        leader.receive_message(2, answer, START);
+        assert_eq!(lease(&leader), if timeouts == [3000; 2] { 600 } else { LEASE_MS });
+        assert!(voter.wait_before_vote(START) > lease(&leader));
+    }
+}
+
+#[test]
 fn a_restarted_voter_waits_briefly_once_a_later_leader_has_greeted_it() {
     for (term, is_greeted, wait) in [(TERM, true, 750), (TERM + 1, false, 750), (TERM + 1, true, 125)] {
         let mut voter = node(2, &[1, 2, 3]);
