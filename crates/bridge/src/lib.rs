@@ -7,8 +7,6 @@ mod commit;
 mod consensus;
 pub mod lz4;
 mod receipts;
-mod scheduling;
-mod seccomp;
 pub mod store;
 mod time_zone;
 mod upkeep;
