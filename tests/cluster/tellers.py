@@ -35,6 +35,8 @@ class Branch:
     def __init__(self, host, addresses):
         self.host, self.pool, self.jobs = host, ThreadPoolExecutor(16), []
         self.keys = {"dir": f"data{host}", "address": addresses[host - 1], "cluster": addresses, "require_tls": False}
+        if len(addresses) > 3:
+            self.keys["voters"] = len(addresses)
         self.file = os.open("answers", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
         self.db, self.stops, self.has_entered = self.connect("plain"), threading.Event(), threading.Event()
         self.newest = (1, "opening")  # the latest entry of a teller here, which may never be committed
@@ -122,6 +124,8 @@ class Branch:
                     self.note(tag, sql, cursor)
             else:
                 db.execute("BEGIN" if kind == "read" else "BEGIN IMMEDIATE")
+                if kind != "read":
+                    self.record(tag, locked=time.monotonic())
                 for sql, values in statements:
                     self.note(tag, sql, db.execute(sql, values))
                 if self.reads_beside and kind == "transfer" and rng.random() < 0.3:

@@ -1,6 +1,6 @@
 """A bank mixes whole transactions, sessions with and without pipelined_commits, and the extension, under faults.
 
-Every answer is compared with the final ledger. tellers.py is the program of its three hosts.
+Every answer is compared with the final ledger. tellers.py is the program of its hosts.
 """
 
 import errno
@@ -8,6 +8,7 @@ import json
 import os
 import random
 import signal
+import time
 from collections import Counter, defaultdict
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
@@ -16,7 +17,7 @@ from types import SimpleNamespace
 import pytest
 from run.distant import Program
 from support import ROOT, wait_until
-from support.releases import EARLIER, needs_earlier
+from support.releases import EARLIER, also_mixed, needs_earlier
 from support.seeds import chosen_seed
 from support.slow_flush import SlowFlush
 from support.slow_links import SlowLinks, why_no_slow_links
@@ -25,26 +26,30 @@ from support.storage import faulty_disk
 from .tellers import ACCOUNTS, SCHEMA, VIEW
 
 pytestmark = pytest.mark.needs("networks")
-HOSTS = (1, 2, 3)
 EARLY, ORDINARY = ["whole", "pipelined"], ["plain", "extension"]
+# For so many seconds, new transactions leave a new leader's write lock to a replay.
+YIELD = 0.25
 
 
 class Bank:
     def __init__(self, work, stack):
         self.work, self.stack, self.rng = work, stack, random.Random(chosen_seed(1))
         self.net, self.flush = stack.enter_context(closing(SlowLinks(3))), SlowFlush(work)
-        self.addresses = [self.net.address(host) for host in HOSTS]
         self.failing = faulty_disk(work, (ROOT / "tests/support/failing_calls.c").read_text())["LD_PRELOAD"]
         self.programs, self.old_hosts = {}, ()
         self.victims = []  # the host that each round's fault has hit
         self.blackouts = set()  # the rounds in which all hosts have lost power
+        self.fault_times = []  # the time just before each round's fault
 
-    def open(self, old_hosts=()):
-        self.old_hosts = old_hosts
-        self.start(*HOSTS)
+    def open(self, old_hosts=(), size=3):
+        while self.net.size < size:
+            self.net.grow()
+        self.hosts, self.old_hosts = range(1, size + 1), old_hosts
+        self.addresses = [self.net.address(host) for host in self.hosts]
+        self.start(*self.hosts)
         self.programs[1](f"branch.db.executescript({SCHEMA!r})")
         voters = "result = sum(member.role == 0 for member in client.cluster())"
-        wait_until(lambda: self.programs[1](voters) == 3, 60, "three voters")
+        wait_until(lambda: self.programs[1](voters) == size, 60, "the voters")
         return self
 
     def start(self, *hosts):
@@ -85,7 +90,7 @@ class Bank:
 
     def round(self, fault, forms=None, reads_beside=False):
         leader = self.settled_leader()
-        others = [host for host in HOSTS if host != leader]
+        others = [host for host in self.hosts if host != leader]
         self.victims.append(None if fault == "fence" else leader)
         self.net.shape(rtt=2)
         self.flush.set(self.rng.choice([5, 20, 60]))
@@ -95,19 +100,27 @@ class Bank:
             self.start_tellers([leader], [])
             self.programs[leader]("begin = branch.prepare_questions()")
         else:
-            self.start_tellers(HOSTS, forms, reads_beside or fault == "fence")
-            self.await_commits(HOSTS, self.rng.randrange(2, 8))
+            self.start_tellers(self.hosts, forms, reads_beside or fault == "fence")
+            self.await_commits(self.hosts, self.rng.randrange(2, 8))
+        self.fault_times.append(time.monotonic())
         getattr(self, fault)(leader, others)
         self.flush.set(0)
         for source in ("branch.stops.set()", "branch.finish()"):
             for program in self.programs.values():
                 program(source)
 
-    def kill(self, leader, others):
-        self.programs[leader].process.kill()
-        self.programs[leader].process.wait()
+    def kill(self, leader, others, *followers):
+        for host in (leader, *followers):
+            self.programs[host].process.kill()
+        for host in (leader, *followers):
+            self.programs[host].process.wait()
         self.await_commits(others)
-        self.start(leader)
+        self.start(leader, *followers)
+
+    def kill_two(self, leader, others):
+        """Of the four copies of a delivered commit, two remain among the three survivors. So not even this fault loses one."""
+        follower = others.pop(self.rng.randrange(len(others)))
+        self.kill(leader, others, follower)
 
     def stop(self, leader, others):
         self.programs[leader]("branch.stops.set(); branch.finish(); branch.db.close()")
@@ -125,7 +138,7 @@ class Bank:
             program.process.kill()
         for program in self.programs.values():
             program.process.wait()
-        self.start(*HOSTS)
+        self.start(*self.hosts)
 
     def full_follower(self, leader, others):
         self.victims[-1] = others[0]
@@ -160,8 +173,8 @@ class Bank:
         """Returns the transactions that healthy hosts have lost."""
         ask = f"result = [branch.db.execute(it).fetchall() for it in ('SELECT * FROM ledger', {VIEW!r})]"
         (ledger, (last,)), *copies = (program(ask) for program in self.programs.values())
-        assert copies == [[ledger, [last]]] * 2
-        calls = defaultdict(dict)
+        assert copies == [[ledger, [last]]] * (len(self.hosts) - 1)
+        self.calls = calls = defaultdict(dict)
         for line in (self.work / "answers").read_text().splitlines():
             with suppress(json.JSONDecodeError):  # a kill may cut a line off
                 tag, facts = json.loads(line)
@@ -175,6 +188,15 @@ class Bank:
         print(f"{len(ledger)} entries; lost on healthy hosts:", *lost, sep="\n")
         assert [it for it in lost if it["form"] == "whole" or not self.victims[it["round"]]] == []
         return lost
+
+    def was_overtaken_fairly(self, lost):
+        """Returns true if the transaction still had the write lock at the fault, and its replay came later than the others wait.
+
+        Without early locks, a failover can take nothing else from a healthy host. Only a busy machine delays a replay so long.
+        """
+        fault_time = self.fault_times[lost["round"]]
+        has_passed_lock_on = any(lost.get("locked", fault_time) < it.get("locked", 0) < fault_time for it in self.calls.values())
+        return not has_passed_lock_on and "could not be replayed" in lost["error"] and lost["ended"] > fault_time + YIELD
 
 
 def anomalies(ledger, last, calls):
@@ -253,20 +275,21 @@ def test_ordinary_transactions_under_each_fault(bank):
 
 
 @pytest.mark.long
-@needs_earlier
-def test_36_kills_and_stops_lose_no_more_ordinary_transactions_than_the_earlier_release(tmp_path):
-    """Whether a replay gets the lock first depends on timing, so the counts of one build differ by a few."""
-    if reason := why_no_slow_links():
-        pytest.skip(reason)
-    lost = {}
-    for name, old_hosts in (("present", ()), ("earlier", HOSTS)):
-        (work := tmp_path / name).mkdir()
-        with ExitStack() as stack:
-            bank = Bank(work, stack).open(old_hosts)
-            for fault in 18 * ["kill", "stop"]:
-                bank.round(fault, 4 * ["plain"])
-            lost[name] = len(bank.check())
-    assert lost["present"] <= lost["earlier"] + 3
+@also_mixed
+def test_36_kills_and_stops_lose_only_what_they_would_without_early_locks(bank, earlier):
+    """0.10 has no early locks. It runs on all hosts, and shows that the rule is its own."""
+    bank.open(old_hosts=(1, 2, 3) if earlier else ())
+    for fault in 18 * ["kill", "stop"]:
+        bank.round(fault, 4 * ["plain"])
+    assert [it for it in bank.check() if not bank.was_overtaken_fairly(it)] == []
+
+
+@pytest.mark.long
+def test_ordinary_transactions_on_five_voters(bank):
+    bank.open(size=5)
+    for fault in ("kill", "kill_two", "freeze", "kill_two", "power", "kill", "cut", "kill_two"):
+        bank.round(fault, 2 * ["plain"], reads_beside=True)
+    bank.check()
 
 
 @pytest.mark.long

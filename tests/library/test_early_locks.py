@@ -126,6 +126,22 @@ def test_a_bare_majority_is_not_enough(scene):
             begun.result(20)
 
 
+@pytest.mark.long
+def test_five_voters_need_four_copies(tmp_path):
+    with held_cluster(tmp_path, 5, voters=5) as cluster, ExitStack() as stack:
+        scene = Scene(cluster, stack)
+        db, (first, second) = scene.connect(), [it.worker for it in cluster.followers()[:2]]
+        db.execute(BEGIN)
+        db.execute("COMMIT")
+        for follower in first, second:
+            follower.pause()
+            stack.callback(follower.resume)
+        with scene.pending():
+            begun = scene.waiting(db.execute, BEGIN)
+            first.resume()
+            begun.result(20)
+
+
 def test_the_extension_other_clients_and_an_exclusive_begin_wait(scene):
     libdqlitepy.register_vfs()
     uri = f"file:{scene.name}?vfs=dqlitepy&cluster={','.join(scene.cluster.addresses)}"
