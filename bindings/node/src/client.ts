@@ -12,7 +12,7 @@ import { asWriter, type Kind, Pool } from "./pool.js";
 import type { Session } from "./session.js";
 import type { Source } from "./source.js";
 import { Attempt, Inside, type ModeOrOptions, Transaction, type TransactionMode, transactionOptions } from "./transaction.js";
-import { watch } from "./watch.js";
+import { endable, watch } from "./watch.js";
 
 export type Lease = Held<Client>;
 
@@ -125,7 +125,7 @@ export class Client extends Executor {
     const [request, options = {}] = [requestOf(statement, second), optionsOf(statement, second, third)];
     checkKeys(options, "timeoutMs", "signal");
     if (options.timeoutMs !== undefined) checkMilliseconds("timeoutMs", options.timeoutMs);
-    return this.#results(watch(this.#source, request, options.timeoutMs, options.signal), request);
+    return endable((ended) => this.#results(watch(this.#source, request, ended, options), request));
   }
 
   async *#results(answers: AsyncIterable<Buffer>, request: Request): AsyncGenerator<ResultSet<unknown>, void> {
@@ -147,10 +147,10 @@ export class Client extends Executor {
 
   /**
    * Waits until this host's node is a member that knows the leader and has caught up. If the node has said why it is not ready, an
-   * abort fails with that error, whose `cause` is the signal's reason. Without a node, the call runs a statement instead.
+   * abort fails with that error, whose `cause` is the signal's reason. Without a node, it waits until a read succeeds.
    */
   async ready(options?: CallOptions): Promise<void> {
-    if (!(await cluster.awaitNode(this.#source, signalOf(options)))) await this.execute("SELECT 1", [], options);
+    await cluster.awaitReady(this.#source, signalOf(options));
   }
 
   /** Returns the leader's address. Fails with "DQLITEPY_NOLEADER" if it finds none within 10 s. */

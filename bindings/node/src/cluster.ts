@@ -2,13 +2,16 @@
 
 import { resolve } from "node:path";
 import { checkText, type DatabaseError } from "./errors.js";
+import { Request } from "./format.js";
 import * as library from "./library.js";
 import { ask, declare, hasCode, output, outputText, submit, succeeded } from "./library.js";
+import type { Session } from "./session.js";
 import type { Source } from "./source.js";
 import { pause, unlessAborted } from "./waiting.js";
 
 const [PROBE_READY, METRICS_PROMETHEUS] = [2, 1];
-const PROBE_PAUSE_MS = 50;
+const [PROBE_PAUSE_MS, FIRST_PROBE_MS, DEFAULT_TIMEOUT] = [50, 250, 0];
+const NO_ANSWER = "the cluster does not answer a read in time, as when it has no majority";
 const ROLES = ["voter", "stand-by", "spare"] as const;
 
 const C = {
@@ -31,20 +34,38 @@ export interface Member {
   role: (typeof ROLES)[number];
 }
 
-/** @internal Returns false if the client has no node. */
-export async function awaitNode(source: Source, signal?: AbortSignal): Promise<boolean> {
+/** Asks the session's node. Without one, it runs a read. */
+async function probeOnce(session: Session, signal?: AbortSignal): Promise<void> {
+  try {
+    await ask((queue, token) => C.probe(queue, token, session.use(), PROBE_READY), signal);
+  } catch (error) {
+    if (!hasCode(error, library.INVALID)) throw error;
+    await session.request(library.RUN, new Request(["SELECT 1"]), signal).catch((error) => {
+      // The library's text advises a longer timeout, which the caller cannot give.
+      throw hasCode(error, library.TIMEOUT) ? library.failure(library.TIMEOUT, NO_ANSWER) : error;
+    });
+  }
+}
+
+/** @internal */
+export async function awaitReady(source: Source, signal?: AbortSignal): Promise<void> {
   let obstacle: DatabaseError | undefined;
   const probe = async (signal?: AbortSignal) => {
-    for (;;) {
-      try {
-        await ask((queue, token) => C.probe(queue, token, source.anchor.use(), PROBE_READY), signal);
-        return true;
-      } catch (error) {
-        if (hasCode(error, library.INVALID)) return false;
-        if (!hasCode(error, library.NO_LEADER, library.STALE, library.TIMEOUT, library.RETRY)) throw error;
-        obstacle = error;
+    const session = await source.connectPlainly(signal);
+    try {
+      for (;;) {
+        // Only an attempt that has ended has a reason, and a patient one may outlast the signal.
+        session.setTimeout(obstacle ? DEFAULT_TIMEOUT : FIRST_PROBE_MS);
+        try {
+          return await probeOnce(session, signal);
+        } catch (error) {
+          if (!hasCode(error, library.NO_LEADER, library.STALE, library.TIMEOUT, library.RETRY)) throw error;
+          obstacle = error;
+        }
+        await unlessAborted(pause(PROBE_PAUSE_MS), signal);
       }
-      await unlessAborted(pause(PROBE_PAUSE_MS), signal);
+    } finally {
+      await session.close();
     }
   };
   try {

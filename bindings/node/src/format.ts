@@ -94,6 +94,8 @@ export class Request {
       this.#reserve(value.byteLength);
       this.bytes.set(new Uint8Array(value.buffer, value.byteOffset, value.byteLength), this.size);
       this.size += value.byteLength;
+    } else if (value instanceof AbortSignal) {
+      throw new TypeError("the options are the third argument, as in execute(sql, [], { signal })");
     } else {
       const kind = Object.prototype.toString.call(value);
       throw new TypeError(`SQLite cannot store ${kind}: give null, a number, a bigint, a string or a Buffer`);

@@ -9,6 +9,7 @@ import type { Source } from "./source.js";
 import { pause, unlessAborted } from "./waiting.js";
 
 const ATTEMPT_PAUSE_MS = 100;
+const UNREACHABLE = [library.NO_LEADER, library.TIMEOUT, library.RETRY, library.UNKNOWN];
 
 const C = {
   open: declare("int dqlitepy_lease_open(handle session, const char *name, const char *holder, uint32_t ms, _Out_ handle *)"),
@@ -38,7 +39,7 @@ class Candidate {
         const { tail } = await ask((queue, token) => C.acquire(queue, token, this.handle), signal);
         if (tail > 0) return tail;
       } catch (error) {
-        if (!hasCode(error, library.NO_LEADER, library.TIMEOUT, library.RETRY, library.UNKNOWN)) throw error;
+        if (!hasCode(error, ...UNREACHABLE)) throw error;
       }
       await unlessAborted(pause(ATTEMPT_PAUSE_MS), signal);
     }
@@ -53,6 +54,9 @@ class Candidate {
   async end(): Promise<void> {
     try {
       await ask((queue, token) => C.release(queue, token, this.handle));
+    } catch (error) {
+      // The lease then expires. In a `finally` block this error would replace the job's own.
+      if (!hasCode(error, ...UNREACHABLE)) throw error;
     } finally {
       this.#forget();
       C.close(this.handle);
@@ -92,7 +96,7 @@ export class Held<DB extends Closable> {
     return this.#releasing ? 0 : output(C.remaining, this.#candidate.handle);
   }
 
-  /** Closes `db`, and lets the next holder begin. After an error, that holder waits until the lease has expired. */
+  /** Closes `db`, and lets the next holder begin. If no leader answers, that holder waits until the lease has expired. */
   release(): Promise<void> {
     if (!this.#releasing) {
       clearTimeout(this.#timer);

@@ -31,6 +31,9 @@ export async function open(uri: string, options: OpenOptions = {}): Promise<Clie
   checkChoice("intMode", intMode, ["auto", "bigint"]);
   if (!Number.isInteger(concurrency) || concurrency < 1) throw new RangeError("concurrency must be an integer above 0");
   checkText("the URI", uri);
+  if (/^(file:)?:memory:(\?cache=\w+)?$/.test(uri)) {
+    throw new TypeError("no database is in memory. For a test, use port 0, as in file:test.db?dir=NEW_DIR&address=127.0.0.1:0");
+  }
   const [place, settings] = [absoluteUri(uri), Object.entries(pragmas).map(setting)];
   if (stopping) throw misuse("shutdown is under way");
   if (!watchesExit) watchExit(() => clients.forEach((client) => void client.closeNow()));

@@ -16,6 +16,7 @@ const C = {
   ),
   close: declare("int dqlitepy_queue_session_close(handle queue, uint64_t token, handle session)"),
   closeNow: declare("int dqlitepy_session_close(handle session)"),
+  setTimeout: declare("int dqlitepy_session_set_timeout(handle session, unsigned int ms)"),
   setForeignKeys: declare("int dqlitepy_session_set_foreign_keys(handle session, int mode)"),
   mayRepeat: declare("int dqlitepy_session_may_repeat(handle, unsigned int attempts, uint64_t ms, _Out_ int *repeat)"),
   usedCluster: declare("int dqlitepy_session_used_cluster(handle session, _Out_ void **id)"),
@@ -114,6 +115,10 @@ export class Session {
     this.#hasRun ||= done.code === 0;
     this.hasLostSettings ||= done.code === library.SETTINGS_LOST;
     return succeeded(done, signal).content as Buffer;
+  }
+
+  setTimeout(ms: number): void {
+    check(C.setTimeout(this.#handle, ms));
   }
 
   checkForeignKeysAtCommit(): void {

@@ -44,8 +44,13 @@ export class Source {
     return new Source(this.origin, fence);
   }
 
+  /** Needs no leader, because the session gets neither the PRAGMAs nor the fence. */
+  connectPlainly(signal?: AbortSignal): Promise<Session> {
+    return Session.open(this.origin.uri, this.origin.cluster, signal);
+  }
+
   async connect(signal?: AbortSignal): Promise<Session> {
-    const session = await Session.open(this.origin.uri, this.origin.cluster, signal);
+    const session = await this.connectPlainly(signal);
     const run = async (statement: InStatement) => await session.request(RUN, new Request([statement]), signal);
     try {
       this.fence?.(session);

@@ -73,11 +73,31 @@ class Watcher {
   }
 }
 
-/** Yields the query's answers until the source is closed. */
-export async function* watch(source: Source, request: Request, timeoutMs?: number, signal?: AbortSignal): AsyncGenerator<Buffer> {
+/** A generator's `return` and `throw` wait for its running `next`. Here they first abort the signal that `start` gets. */
+export function endable<T>(start: (ended: AbortSignal) => AsyncGenerator<T, void>): AsyncGenerator<T, void> {
+  const ending = new AbortController();
+  const generator = start(ending.signal);
+  for (const name of ["return", "throw"] as const) {
+    const end = generator[name];
+    generator[name] = (value: never) => {
+      ending.abort();
+      return end.call(generator, value);
+    };
+  }
+  return generator;
+}
+
+/** Yields the query's answers until the source is closed or `ended` aborts. The abort of `signal` is an error. */
+export async function* watch(
+  source: Source,
+  request: Request,
+  ended: AbortSignal,
+  { timeoutMs, signal }: { timeoutMs?: number; signal?: AbortSignal },
+): AsyncGenerator<Buffer> {
   const watcher = await Watcher.open(source, request, signal);
+  onAbort(ended, () => watcher.close());
   try {
-    for (let last: Buffer | undefined; ; ) {
+    for (let last: Buffer | undefined; !ended.aborted; ) {
       const answer = (await watcher.next(last && AbortSignal.timeout(timeoutMs as number))) ?? (last as Buffer);
       if (timeoutMs !== undefined) last = answer;
       yield answer;

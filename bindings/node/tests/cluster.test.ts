@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { readdirSync, readFileSync, rmSync } from "node:fs";
+import { Readable } from "node:stream";
 import { test } from "node:test";
 import { setImmediate, setTimeout } from "node:timers/promises";
 import { Worker } from "node:worker_threads";
@@ -168,6 +169,37 @@ test("a watcher yields each new result, until its signal, its loop or its client
   await assert.rejects(failing, isReasonOf(controller.signal));
   await db.close();
   assert.deepEqual(await ending, { done: true, value: undefined });
+});
+
+test("a waiting watcher ends with its iterator or its stream", { timeout: 20_000 }, async () => {
+  const db = await fresh();
+  const [waiting, opening] = [db.watch("SELECT 1"), db.watch("SELECT 1")];
+  await waiting.next();
+  const ends = await Promise.all([waiting.next(), waiting.return(), opening.next(), opening.return()]);
+  assert.ok(ends.every((it) => it.done));
+  const stream = Readable.from(db.watch("SELECT 1"));
+  await once(stream, "data");
+  await setImmediate();
+  await assert.rejects(once(stream.destroy(new Error("gone")), "close"), /gone/);
+  await db.close();
+});
+
+test("without a cluster, a short wait for readiness has a reason, and a release does not fail", async () => {
+  const db = await open("file:app.db?dir=leaving&address=127.0.0.1:0");
+  const remote = await open(`file:app.db?cluster=${await db.leader()}`);
+  const lease = await remote.holdLease("job", { lengthMs: 1000 });
+  await db.close();
+  const signal = AbortSignal.timeout(4000);
+  const outcomes = await Promise.all([lease.release().catch(String), remote.ready({ signal }).catch((error) => error)]);
+  assert.deepEqual([outcomes[0], outcomes[1].code, outcomes[1].cause], [undefined, "DQLITEPY_NOLEADER", signal.reason]);
+  await remote.close();
+});
+
+test("the errors for common mistakes name the remedy", async () => {
+  await assert.rejects(open(":memory:"), /port 0/);
+  const db = await fresh();
+  await assert.rejects(db.execute("SELECT 1", { signal: new AbortController().signal } as never), /third argument/);
+  await db.close();
 });
 
 test("a worker thread's calls return under fake timers", async () => {
