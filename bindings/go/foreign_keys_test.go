@@ -74,14 +74,14 @@ func TestAutoMigrateKeepsChildrenOnAnyConnections(t *testing.T) {
 	}
 }
 
-func TestNoOnLetsDropTableCascade(t *testing.T) {
+func TestDropTableNeitherCascadesNorLeavesOrphans(t *testing.T) {
 	const script = `CREATE TABLE new (id INTEGER PRIMARY KEY); INSERT INTO new SELECT id FROM parent;
 		DROP TABLE parent; ALTER TABLE new RENAME TO parent`
 	byCall, bySetup := family(t), family(t, keysOn)
 	byCall.SetMaxOpenConns(1)
 	must(0, rebuild(must(byCall.Begin()), ""))
 	must(byCall.Exec(keysOn))
-	for _, db := range []*sql.DB{byCall, bySetup} {
+	for _, db := range []*sql.DB{family(t), byCall, bySetup} {
 		must(0, rebuild(must(db.Begin()), ""))
 		equal(t, one(db, children), int64(2))
 		must(0, dqlitepy.RunTransaction(background, db, func(tx *sql.Tx) error { return errorOf(tx.Exec(script)) }))
@@ -97,6 +97,22 @@ func TestNoOnLetsDropTableCascade(t *testing.T) {
 		equal(t, one(db, children), int64(2))
 		must(db.Exec("DELETE FROM parent; DROP TABLE parent"))
 		equal(t, one(db, children), int64(0))
+	}
+}
+
+func TestARebuildThatForgetsItsRowsFails(t *testing.T) {
+	const create = "CREATE TABLE parent (id INTEGER PRIMARY KEY)"
+	for _, step := range []string{
+		"CREATE TABLE new (id INTEGER PRIMARY KEY); DROP TABLE parent; ALTER TABLE new RENAME TO parent",
+		`DROP TABLE IF EXISTS main."Parent"; ` + create,
+		"DROP TABLE 'parent' /* all */; " + create,
+		"PRAGMA legacy_alter_table = ON; ALTER TABLE parent RENAME TO old; " + create + "; DROP TABLE old",
+	} {
+		t.Run(step, func(t *testing.T) {
+			db := family(t)
+			is(t, errorOf(dqlitepy.RunWhole(background, db, dqlitepy.Statement{SQL: step})), dqlitepy.ErrConstraintForeignKey)
+			equal(t, one(db, "SELECT count(*) FROM child JOIN parent ON p = id"), int64(2))
+		})
 	}
 }
 

@@ -133,8 +133,9 @@ pub const DQLITEPY_FOREIGN_KEYS_AT_COMMIT_STRICT: c_int = 4;
 /// suits sessions that share one setting. Since 0.11.0.
 pub const DQLITEPY_FOREIGN_KEYS_FIXED: c_int = 5;
 /// Foreign key mode for a pool, where OFF and ON may reach different sessions: as DQLITEPY_FOREIGN_KEYS_KEEP_ROWS, but no PRAGMA
-/// lets DROP TABLE change other tables. After an ON, its transaction fails if it leaves new orphans, and outside a transaction it fails
-/// if it would change them. A session that writes after its own OFF and DROP TABLE, before the ON, logs a warning. Since 0.11.0.
+/// lets DROP TABLE change other tables. Without an OFF, its transaction fails if it leaves new orphans, and outside a transaction it
+/// fails if it would change them. A session that writes after its own OFF and DROP TABLE, before the ON, logs a warning.
+/// Since 0.11.0.
 pub const DQLITEPY_FOREIGN_KEYS_POOLED: c_int = 6;
 
 /// Restriction: SQL reaches nothing beyond the session's database.

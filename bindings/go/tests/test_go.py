@@ -122,6 +122,14 @@ def test_hosts_that_start_together_migrate_once(program, tmp_path):
 
 
 @pytest.mark.long
+def test_the_guides_migration_leaves_no_orphans(run, program, tmp_path):
+    command = [*program("migrating", MIGRATING + samples("go.md")[1]), f"file:app.db?dir={tmp_path}/data&address=127.0.0.1:0"]
+    family = "CREATE TABLE p (a UNIQUE); CREATE TABLE c (a REFERENCES p(a)); INSERT INTO p VALUES (1); INSERT INTO c VALUES (1)"
+    forgetful = "CREATE TABLE new (a UNIQUE, b); DROP TABLE p; ALTER TABLE new RENAME TO p"
+    assert "would refer to nothing (1), in c" in run("sh", "-c", '! "$@" 2>&1 </dev/null', "sh", *command, family, forgetful)
+
+
+@pytest.mark.long
 def test_a_program_of_go_dqlite_moves(run, program, tmp_path, request):
     (sample,), addresses = samples("go-dqlite.md"), [free_address() for _ in range(3)]
     command, programs = program("moved", sample), request.getfixturevalue("go")

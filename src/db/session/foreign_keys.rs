@@ -25,7 +25,8 @@ pub(crate) enum ForeignKeyMode {
     AtCommit { is_strict: bool },
     /// As under `Default`, but no PRAGMA suspends foreign keys. It suits sessions that share their setting.
     Fixed,
-    /// As under `KeepRows`, but no ON is consent to a cascade. The OFF of a rebuild may reach another session, or be left out.
+    /// As under `KeepRows`, but no ON is consent to a cascade, and only an OFF permits orphans. The OFF of a rebuild may reach
+    /// another session, or be left out.
     Pooled,
 }
 
@@ -74,8 +75,6 @@ pub(in crate::db) struct ForeignKeys {
     pub(in crate::db) mode: ForeignKeyMode,
     /// Whether the latest PRAGMA has said OFF, even if SQLite has ignored it.
     is_requested_off: bool,
-    /// Whether the latest PRAGMA has said ON, even if that has not set `is_switched_on`.
-    is_requested_on: bool,
     /// Whether the latest PRAGMA that took effect has said ON. It does not change under `ForeignKeyMode::Pooled`.
     is_switched_on: bool,
     /// Whether the latest PRAGMA that took effect has said OFF.
@@ -101,7 +100,7 @@ impl ForeignKeys {
 
     /// Returns true if the caller may expect a cascade that DROP TABLE will not run, so that it must not leave orphans.
     pub(super) fn doubts_consent(&self) -> bool {
-        self.mode == ForeignKeyMode::Pooled && self.is_requested_on
+        self.mode == ForeignKeyMode::Pooled && !self.is_requested_off
     }
 
     /// Returns true if the caller has switched foreign keys on, so that DROP TABLE may change the rows of other tables.
@@ -120,7 +119,6 @@ impl ForeignKeys {
         let latest = pragmas.find_map(|(_, sql)| Statement::of(sql).requests_foreign_keys());
         *self = Self {
             mode: self.mode,
-            is_requested_on: latest == Some(true) && !saved.has(Flag::KeysRequestedOff),
             is_requested_off: saved.has(Flag::KeysRequestedOff),
             is_switched_on: saved.has(Flag::KeysSwitchedOn),
             is_switched_off: latest == Some(false),
@@ -138,7 +136,8 @@ impl ForeignKeys {
             ForeignKeyMode::AtCommit { is_strict: true } => Check::StrictMigration,
             ForeignKeyMode::AtCommit { .. } => Check::Migration,
             _ if suspension.is_active => Check::Pragma,
-            _ if self.doubts_consent() && statement.drops_table() => Check::DroppedTable,
+            // A table that is moved aside may leave its children behind, and is then no parent when it is dropped.
+            _ if self.doubts_consent() && statement.renames() => Check::DroppedTable,
             _ => return,
         };
         if matches!(statement.kind, Sql::Insert | Sql::Change | Sql::Other) {
@@ -160,7 +159,7 @@ impl ForeignKeys {
         if let Some(is_on) = statement.requests_foreign_keys() {
             // Migration tools read the setting, switch it off, and put back what they have read.
             let restores_default = self.has_read_default && self.is_requested_off;
-            (self.is_requested_on, self.is_requested_off) = (is_on, !is_on);
+            self.is_requested_off = !is_on;
             if let Some(suspension) = suspension {
                 let is_default = !self.is_switched_on && !self.is_switched_off;
                 suspension.is_active = !is_on && is_default && self.mode != ForeignKeyMode::Fixed;

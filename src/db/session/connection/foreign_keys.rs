@@ -13,7 +13,7 @@ use super::cascade::{CHOOSE, Dropping, OLD_LEADER, POOLED};
 use super::statements::query_sql;
 use crate::db::session::Attempt;
 use crate::db::session::failure::Failed;
-use crate::db::session::foreign_keys::{CONSTRAINT_FOREIGNKEY, ForeignKeys};
+use crate::db::session::foreign_keys::{CONSTRAINT_FOREIGNKEY, Check, ForeignKeys};
 use crate::db::sql::{Kind as Sql, Statement, words};
 use crate::error::{Error, Result};
 use crate::wire::{Params, Value};
@@ -67,6 +67,14 @@ impl Connection {
         }
         if !self.live.switch.is_known_off && suspension.is_some_and(|it| it.is_active) {
             self.refuse_actions(statement, deadline)?;
+        }
+        // The check reads all child tables, which the drop of a scratch table should not cost.
+        if drops_table
+            && wanted.doubts_consent()
+            && self.is_parent(&statement.last_name(), deadline)?
+            && let Some(suspension) = self.transaction.suspension()
+        {
+            suspension.check = suspension.check.max(Some(Check::DroppedTable));
         }
         let could_run_with = drops_table && self.is_inside() && self.live.switch.must_restore && self.can_switch();
         if could_run_with && wanted.may_settle_violations() && !self.is_parent(&statement.last_name(), deadline)? {
