@@ -1,6 +1,7 @@
 """When the lease of a dead holder becomes free, and when the waits for a lease end."""
 
 import json
+import os
 import shutil
 import signal
 import time
@@ -106,6 +107,18 @@ def test_a_holder_that_outlives_its_node_keeps_its_lease(tmp_path, candidate):
             holder.kill()
             holder.wait()
             assert (successor.expires_in(), successor.acquire()) == (0, 2)
+
+
+def test_a_silent_leader_brings_no_advice_about_slow_statements(tmp_path, candidate):
+    address = free_address()
+    with job("node", address, tmp_path) as leader, closing(db.connect(addresses=address)) as connection:
+        lease = candidate(connection, "short", 0.5)
+        assert lease.acquire(NODE_TIMEOUT)
+        leader.send_signal(signal.SIGSTOP)
+        os.waitpid(leader.pid, os.WUNTRACED)
+        with pytest.raises(db.Error, match="before the deadline") as raised:
+            lease.release()
+        assert "`timeout`" not in str(raised.value)
 
 
 def test_a_restart_frees_only_the_named_leases_of_the_nodes_process(tmp_path, candidate):

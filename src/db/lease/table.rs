@@ -49,6 +49,7 @@ impl Table {
             Arc::clone(wake),
         );
         session.settings.set_busy(limits::SESSION_BUSY);
+        session.settings.is_internal = true;
         Self(session)
     }
 

@@ -562,7 +562,7 @@ impl Session {
             Failed::NotRun(error) if scope == Scope::Alone => Error::new(Kind::NoLeader, error.message()),
             failed => failed.into_error(),
         };
-        let may_be_slow = is_overdue && !has_lost_leader;
+        let may_be_slow = is_overdue && !has_lost_leader && !self.settings.is_internal;
         let with_timeout_advice = |error: Error| match error.kind() {
             Kind::Unknown | Kind::Timeout if may_be_slow && scope == Scope::Alone => error.with(RAISE_TIMEOUT),
             _ => error,

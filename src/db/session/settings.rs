@@ -38,6 +38,8 @@ pub(in crate::db) struct Settings {
     /// Whether the session is a spare that has not borrowed its connection. Its counters then differ from those of its main
     /// session.
     pub(in crate::db) lacks_counters: bool,
+    /// Whether the library chooses the statements and their deadlines, so that advice about the timeout would mislead.
+    pub(in crate::db) is_internal: bool,
     /// The value of `PRAGMA wal_autocheckpoint`. It is only shown, because there is no WAL.
     pub(super) autocheckpoint: i32,
 }
@@ -57,6 +59,7 @@ impl Default for Settings {
             defers_prepare: false,
             pipelines_commits: false,
             defers_commands: false,
+            is_internal: false,
             autocheckpoint: 0,
         }
     }
