@@ -307,8 +307,9 @@ extern "C" {
 
 /**
  * Foreign key mode for a pool, where OFF and ON may reach different sessions: as DQLITEPY_FOREIGN_KEYS_KEEP_ROWS, but no PRAGMA
- * lets DROP TABLE change other tables. After an ON, its transaction fails if it leaves new orphans, and outside a transaction it fails
- * if it would change them. A session that writes after its own OFF and DROP TABLE, before the ON, logs a warning. Since 0.11.0.
+ * lets DROP TABLE change other tables. Without an OFF, its transaction fails if it leaves new orphans, and outside a transaction it
+ * fails if it would change them. A session that writes after its own OFF and DROP TABLE, before the ON, logs a warning.
+ * Since 0.11.0.
  */
 #define DQLITEPY_FOREIGN_KEYS_POOLED 6
 
@@ -3658,7 +3659,7 @@ int dqlitepy_node_state(dqlitepy_handle handle,
  * @param probe DQLITEPY_PROBE_LIVE, DQLITEPY_PROBE_MEMBER or DQLITEPY_PROBE_READY
  * @param leader_out receives the leader's address; "" for DQLITEPY_PROBE_LIVE; NULL on failure. The caller frees the string with
  *   dqlitepy_free
- * @note Blocks for about 3 s at most.
+ * @note Blocks for about 3 s at most. It waits 2 s for the leader, or the session's timeout if that is shorter.
  * @return DQLITEPY_OK if the node passes; DQLITEPY_NOLEADER (no leader was found, or the node is not a member), DQLITEPY_STALE
  *   (the node is still catching up), DQLITEPY_MISUSE or DQLITEPY_STOPPED (it does not run), DQLITEPY_INTERNAL (it has failed),
  *   DQLITEPY_TIMEOUT, DQLITEPY_RETRY, DQLITEPY_INTERRUPTED, DQLITEPY_SHUTDOWN, DQLITEPY_INVALID or DQLITEPY_NOTFOUND

@@ -18,7 +18,10 @@ import (
 	"unsafe"
 )
 
-const probePause = 50 * time.Millisecond
+const (
+	probePause   = 50 * time.Millisecond
+	firstProbeMs = 250
+)
 
 // Role says whether a member votes, and whether it holds the data.
 type Role int
@@ -30,6 +33,30 @@ const (
 	Spare   Role = C.DQLITEPY_SPARE
 )
 
+var roleNames = map[Role]string{Voter: "voter", StandBy: "stand-by", Spare: "spare"}
+
+// String returns "voter", "stand-by" or "spare".
+func (r Role) String() string {
+	if name, isKnown := roleNames[r]; isKnown {
+		return name
+	}
+	return fmt.Sprintf("Role(%d)", int(r))
+}
+
+// MarshalText gives JSON the role's name.
+func (r Role) MarshalText() ([]byte, error) { return []byte(r.String()), nil }
+
+// UnmarshalText accepts the three names.
+func (r *Role) UnmarshalText(text []byte) error {
+	for role, name := range roleNames {
+		if name == string(text) {
+			*r = role
+			return nil
+		}
+	}
+	return &Error{Code: ErrInvalid, Message: fmt.Sprintf("there is no role %q", text)}
+}
+
 // Member is a node of the cluster.
 type Member struct {
 	ID      uint64
@@ -37,17 +64,20 @@ type Member struct {
 	Role    Role
 }
 
-// Ready waits until this host's node is a member that knows the leader and has caught up. If the context ends first, the error
-// also gives the node's reason. Without a node, Ready is db.PingContext.
+// Ready waits until this host's node is a member that knows the leader and has caught up. A client, or a program that is attached
+// to a service, waits until it can read the database. If the context ends first, the error also gives the latest reason.
 func Ready(ctx context.Context, db *sql.DB) error {
 	var reason *Error
 	for {
-		_, err := ask(ctx, db, func(session C.dqlitepy_handle) (string, error) {
-			return textOf(func(out **C.char) C.int { return C.dqlitepy_node_probe(session, C.DQLITEPY_PROBE_READY, out) })
+		isFirst := reason == nil
+		_, err := ask(ctx, db, func(session C.dqlitepy_handle) (struct{}, error) {
+			// Only an attempt that has ended has a reason, and a patient one may outlast the context.
+			if isFirst {
+				C.dqlitepy_session_set_timeout(session, firstProbeMs)
+			}
+			return struct{}{}, probe(session)
 		})
 		switch {
-		case errors.Is(err, ErrInvalid):
-			return db.PingContext(ctx)
 		case errors.Is(err, ErrNoLeader), errors.Is(err, ErrStale), errors.Is(err, ErrTimeout), errors.Is(err, ErrRetry):
 			errors.As(err, &reason)
 			pause(ctx, probePause)
@@ -60,6 +90,22 @@ func Ready(ctx context.Context, db *sql.DB) error {
 	}
 }
 
+func probe(handle C.dqlitepy_handle) error {
+	_, err := textOf(func(out **C.char) C.int { return C.dqlitepy_node_probe(handle, C.DQLITEPY_PROBE_READY, out) })
+	if !errors.Is(err, ErrInvalid) {
+		return err
+	}
+	request, err := appendEntry(nil, pingQuery, nil)
+	if err == nil {
+		_, _, err = (&session{handle: handle}).send(context.Background(), actionExec, request)
+	}
+	if errors.Is(err, ErrTimeout) {
+		// The library's text advises a longer timeout, which Ready's caller cannot give.
+		return &Error{Code: ErrTimeout, Message: "the cluster does not answer a read in time, as when it has no majority"}
+	}
+	return err
+}
+
 // Leader returns the leader's address. It fails with ErrNoLeader if it finds none within 10 s.
 func Leader(ctx context.Context, db *sql.DB) (string, error) {
 	return askClient(ctx, db, func(client C.dqlitepy_handle, out **C.char) C.int { return C.dqlitepy_client_leader(client, out) })
@@ -68,14 +114,23 @@ func Leader(ctx context.Context, db *sql.DB) (string, error) {
 // Members asks the leader for the cluster's members.
 func Members(ctx context.Context, db *sql.DB) (members []Member, err error) {
 	text, err := askClient(ctx, db, func(client C.dqlitepy_handle, out **C.char) C.int { return C.dqlitepy_client_cluster(client, out) })
+	// The library gives a role as its number.
+	var listed []struct {
+		ID      uint64
+		Address string
+		Role    int
+	}
 	if err == nil {
-		err = json.Unmarshal([]byte(text), &members)
+		err = json.Unmarshal([]byte(text), &listed)
+	}
+	for _, it := range listed {
+		members = append(members, Member{it.ID, it.Address, Role(it.Role)})
 	}
 	return members, err
 }
 
-// Metrics returns the metrics of this host's node in Prometheus' text format. It needs no majority, and fails with ErrInvalid
-// without a node.
+// Metrics returns the metrics of this host's node in Prometheus' text format. It needs no majority. It fails with ErrInvalid in a
+// client, and in a program that is attached to a service, whose --http has the metrics.
 func Metrics(ctx context.Context, db *sql.DB) (string, error) {
 	return ask(ctx, db, func(session C.dqlitepy_handle) (string, error) {
 		return textOf(func(out **C.char) C.int { return C.dqlitepy_node_metrics(session, C.DQLITEPY_METRICS_PROMETHEUS, out) })

@@ -3,7 +3,9 @@ package dqlitepy_test
 import (
 	"context"
 	"database/sql"
+	"encoding/json"
 	"fmt"
+	"net"
 	"os"
 	"strings"
 	"testing"
@@ -31,6 +33,57 @@ func TestTheClustersCallsNeedNoConnectionOfThePool(t *testing.T) {
 	must(0, dqlitepy.Ready(background, client))
 	equal(t, must(dqlitepy.Members(background, client)), members)
 	is(t, errorOf(dqlitepy.Metrics(background, client)), dqlitepy.ErrInvalid)
+}
+
+func freeAddress() string {
+	listener := must(net.Listen("tcp", "127.0.0.1:0"))
+	defer listener.Close()
+	return listener.Addr().String()
+}
+
+func TestReadyGivesItsReasonBeforeAShortDeadline(t *testing.T) {
+	folder, own := t.TempDir(), freeAddress()
+	defer dqlitepy.Shutdown()
+	cluster := strings.Join([]string{own, freeAddress(), freeAddress()}, ",")
+	alone := must(sql.Open("dqlitepy", "file:app.db?dir="+folder+"&address="+own+"&cluster="+cluster))
+	defer alone.Close()
+	attached := must(sql.Open("dqlitepy", "file:app.db?dir="+folder))
+	defer attached.Close()
+	client := must(sql.Open("dqlitepy", "file:app.db?cluster="+cluster))
+	defer client.Close()
+	for name, db := range map[string]*sql.DB{"alone": alone, "attached": attached, "client": client} {
+		t.Run(name, func(t *testing.T) {
+			// A patient probe takes 2 s.
+			short, cancel := context.WithTimeout(background, 1800*time.Millisecond)
+			defer cancel()
+			err := dqlitepy.Ready(short, db)
+			t.Log(err)
+			is(t, err, dqlitepy.ErrNoLeader, context.DeadlineExceeded)
+		})
+	}
+}
+
+func TestMetricsWithoutANodeNameTheService(t *testing.T) {
+	attached := must(sql.Open("dqlitepy", "file:app.db?dir="+t.TempDir()))
+	defer attached.Close()
+	err := errorOf(dqlitepy.Metrics(background, attached))
+	says(t, err, "--http")
+	equal(t, strings.Contains(err.Error(), "handle"), false)
+}
+
+func TestRolesAndLevelsHaveNames(t *testing.T) {
+	equal(t, fmt.Sprint(dqlitepy.LogDebug, dqlitepy.LogInfo, dqlitepy.LogWarn, dqlitepy.LogError), "DEBUG INFO WARN ERROR")
+	equal(t, fmt.Sprint(dqlitepy.Spare, dqlitepy.Role(-1), dqlitepy.LogLevel(9)), "spare Role(-1) LogLevel(9)")
+	members, decoded := []dqlitepy.Member{{Role: dqlitepy.Voter}, {Role: dqlitepy.StandBy}}, []dqlitepy.Member{}
+	text := must(json.Marshal(members))
+	equal(t, string(text), `[{"ID":0,"Address":"","Role":"voter"},{"ID":0,"Address":"","Role":"stand-by"}]`)
+	must(0, json.Unmarshal(text, &decoded))
+	equal(t, decoded, members)
+	is(t, json.Unmarshal([]byte(`"chief"`), new(dqlitepy.Role)), dqlitepy.ErrInvalid)
+}
+
+func TestALengthWithoutAUnitIsNamed(t *testing.T) {
+	says(t, errorOf(dqlitepy.HoldLease(background, open(t), "job", 10)), "10ns")
 }
 
 func TestErrorsRecommendWhatThePackageHas(t *testing.T) {

@@ -177,9 +177,11 @@ func (c *conn) QueryContext(ctx context.Context, query string, args []driver.Nam
 	return found, nil
 }
 
+const pingQuery = "SELECT 1 FROM sqlite_master LIMIT 1"
+
 // Ping succeeds if the database can be read, which by default needs a majority.
 func (c *conn) Ping(ctx context.Context) error {
-	_, err := c.ExecContext(ctx, "SELECT 1 FROM sqlite_master LIMIT 1", nil)
+	_, err := c.ExecContext(ctx, pingQuery, nil)
 	return err
 }
 

@@ -43,8 +43,10 @@ func HoldLease(ctx context.Context, db *sql.DB, name string, length time.Duratio
 		return nil, &Error{Code: ErrMisuse, Message: "a connection has one fence, so the new lease's DB would commit after this " +
 			"one's lease is lost. What to do: pass the original database"}
 	}
-	if length < 0 || length.Milliseconds() > math.MaxUint32 {
-		return nil, &Error{Code: ErrInvalid, Message: fmt.Sprintf("a lease cannot last for %v", length)}
+	// The library takes whole milliseconds, so it could not name a shorter length.
+	if length < time.Millisecond || length.Milliseconds() > math.MaxUint32 {
+		const text = "a lease cannot last for %v. What to do: pass a length such as 10*time.Second"
+		return nil, &Error{Code: ErrInvalid, Message: fmt.Sprintf(text, length)}
 	}
 	lease := new(Lease)
 	if lease.anchor, err = from.open(); err != nil {

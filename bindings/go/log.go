@@ -5,6 +5,7 @@ package dqlitepy
 import "C"
 
 import (
+	"fmt"
 	"sync"
 	"sync/atomic"
 	"unsafe"
@@ -20,6 +21,16 @@ const (
 	LogWarn  LogLevel = C.DQLITEPY_LOG_WARN
 	LogError LogLevel = C.DQLITEPY_LOG_ERROR
 )
+
+var levelNames = map[LogLevel]string{LogDebug: "DEBUG", LogInfo: "INFO", LogWarn: "WARN", LogError: "ERROR"}
+
+// String returns "DEBUG", "INFO", "WARN" or "ERROR".
+func (l LogLevel) String() string {
+	if name, isKnown := levelNames[l]; isKnown {
+		return name
+	}
+	return fmt.Sprintf("LogLevel(%d)", int(l))
+}
 
 var logger struct {
 	registered sync.Once

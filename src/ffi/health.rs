@@ -1,12 +1,15 @@
 //! Exports the functions that report a node's state and run health probes for supervisors and load balancers.
 
 use std::ffi::{c_char, c_int};
+use std::time::Duration;
 
+use crate::db::SharedSession;
 use crate::error::{Error, Result};
 use crate::ffi::guard::{guard_on, with};
 use crate::ffi::open::observed_node;
 use crate::ffi::queue::submit_call;
-use crate::ffi::{alloc, args, dqlitepy_handle};
+use crate::ffi::{alloc, args, dqlitepy_handle, object};
+use crate::handle;
 use crate::node::Probe;
 use crate::queue::Outcome;
 use crate::render::Tree;
@@ -65,7 +68,7 @@ pub unsafe extern "C" fn dqlitepy_node_state(handle: dqlitepy_handle, json_out: 
 /// @param probe DQLITEPY_PROBE_LIVE, DQLITEPY_PROBE_MEMBER or DQLITEPY_PROBE_READY
 /// @param leader_out receives the leader's address; "" for DQLITEPY_PROBE_LIVE; NULL on failure. The caller frees the string with
 ///   dqlitepy_free
-/// @note Blocks for about 3 s at most.
+/// @note Blocks for about 3 s at most. It waits 2 s for the leader, or the session's timeout if that is shorter.
 /// @return DQLITEPY_OK if the node passes; DQLITEPY_NOLEADER (no leader was found, or the node is not a member), DQLITEPY_STALE
 ///   (the node is still catching up), DQLITEPY_MISUSE or DQLITEPY_STOPPED (it does not run), DQLITEPY_INTERNAL (it has failed),
 ///   DQLITEPY_TIMEOUT, DQLITEPY_RETRY, DQLITEPY_INTERRUPTED, DQLITEPY_SHUTDOWN, DQLITEPY_INVALID or DQLITEPY_NOTFOUND
@@ -84,7 +87,7 @@ pub unsafe extern "C" fn dqlitepy_node_probe(
         with(unsafe { args::out_text(leader_out, "leader_out") }, |out| {
             let node = observed_node(handle)?;
             let probe = probe_of(probe)?;
-            *out = alloc::handed_over(node.probe(probe)?.into_bytes())?;
+            *out = alloc::handed_over(node.probe(probe, limit_of(handle)?)?.into_bytes())?;
             Ok(())
         }),
     )
@@ -108,9 +111,18 @@ pub extern "C" fn dqlitepy_queue_node_probe(
     probe: c_int,
 ) -> c_int {
     guard_on([queue, handle], || {
-        let (node, probe) = (observed_node(handle)?, probe_of(probe)?);
-        submit_call(queue, token, move || Ok(Outcome::Text(node.probe(probe)?.into_bytes())))
+        let (node, probe, limit) = (observed_node(handle)?, probe_of(probe)?, limit_of(handle)?);
+        submit_call(queue, token, move || {
+            Ok(Outcome::Text(node.probe(probe, limit)?.into_bytes()))
+        })
     })
+}
+
+fn limit_of(handle: dqlitepy_handle) -> Result<Duration> {
+    match handle::is_for::<SharedSession>(handle) {
+        true => Ok(object::<SharedSession>(handle)?.timeout()),
+        false => Ok(Duration::MAX),
+    }
 }
 
 fn probe_of(number: c_int) -> Result<Probe> {

@@ -80,8 +80,8 @@ pub(super) fn observed_node(handle: dqlitepy_handle) -> Result<Arc<Node>> {
         return Ok(node);
     }
     session.node_calls().check()?;
-    Err(Error::invalid(format!(
-        "handle {handle} does not stand for a node: a session has one only if it comes from `open` with dir and address. For \
-         the node of a service, use that service's --http"
-    )))
+    Err(Error::invalid(
+        "this connection has no node of its own, because it is a client or attached to a service. Only one from `open` with dir \
+         and address has. What to do: get a service's metrics and probes from its --http (docs/using/service.md)",
+    ))
 }

@@ -94,8 +94,8 @@ impl Node {
     }
 
     /// Runs a health check. On success, returns the leader's address, or an empty string for `Probe::Live`. On failure, the error
-    /// gives the reason.
-    pub(crate) fn probe(&self, probe: Probe) -> Result<String> {
+    /// gives the reason. `limit` shortens the wait for the leader.
+    pub(crate) fn probe(&self, probe: Probe, limit: Duration) -> Result<String> {
         if let Phase::Starting(launch, _) = &*self.phase() {
             let starting = || Error::new(Kind::NoLeader, "the node is still starting");
             return match probe {
@@ -109,7 +109,7 @@ impl Node {
                 return check_live(node).map(|()| String::new());
             }
             running.own.call(|slot| {
-                let deadline = Instant::now() + PATIENCE;
+                let deadline = Instant::now() + PATIENCE.min(limit);
                 let (mut leader, address) = find_leader(node, slot, deadline)?;
                 if probe == Probe::Ready {
                     check_caught_up(node, &mut leader, slot, deadline)?;
@@ -151,7 +151,8 @@ fn find_leader(node: &Backend, slot: &Arc<WakeSlot>, deadline: Instant) -> Resul
 
 fn check_caught_up(node: &Backend, leader: &mut Conn, slot: &WakeSlot, deadline: Instant) -> Result<()> {
     let behind = |message: String| Error::new(Kind::Stale, message);
-    let (me, members) = (node.me().id, client::members(leader, deadline)?);
+    let of_leader = |error: Error| error.at("asking the leader, which needs a majority to answer");
+    let (me, members) = (node.me().id, client::members(leader, deadline).map_err(of_leader)?);
     let Some(role) = members.iter().find(|it| it.id == me).map(|it| it.role) else {
         return Err(Error::new(Kind::NoLeader, "the node was removed from its cluster"));
     };
@@ -172,7 +173,7 @@ fn check_caught_up(node: &Backend, leader: &mut Conn, slot: &WakeSlot, deadline:
     if role == Role::Spare {
         return Ok(());
     }
-    let wanted = match client::committed_index(leader, me, status.applied_index, deadline)? {
+    let wanted = match client::committed_index(leader, me, status.applied_index, deadline).map_err(of_leader)? {
         Some(committed) => committed,
         // A leader of go-dqlite does not say it. What it has sent so far has to do.
         None if status.leader != 0 => status.last_index,

@@ -37,7 +37,7 @@ impl SharedSession {
         })
     }
 
-    pub(in crate::db::handles) fn timeout(&self) -> Duration {
+    pub(crate) fn timeout(&self) -> Duration {
         self.timeout.get()
     }
 
