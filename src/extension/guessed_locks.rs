@@ -1,9 +1,11 @@
-//! Keeps the write locks of transactions that are only expected to write (`Openers`), until they do.
+//! A transaction that will probably write (`Openers`) takes the write lock early. This list holds that lock until the transaction
+//! first writes, or ends.
 //!
-//! The leader passes such a lock on to a waiting writer. The locks are kept apart from their connections, which may be in use,
-//! because this process releases one itself if the reader's own thread writes with another connection.
+//! The lock is only a guess, so it yields to real writers. The leader passes it on to a waiting writer, and this process releases
+//! it if the transaction's own thread writes with another connection. That release needs this shared list, because the
+//! transaction's connection may be in use.
 //!
-//! A lock's session stays here until the transaction writes or ends, because the node keeps the reader's version for that session.
+//! A lock's session stays in the list after it has yielded, because the node keeps the transaction's version for that session.
 
 use std::sync::Arc;
 use std::thread::{self, ThreadId};
@@ -16,14 +18,15 @@ pub(super) struct GuessedLocks<Lock> {
 
 struct State<Lock> {
     last_ticket: u64,
-    /// There are several only if some have yielded, or were lost with their leader.
+    /// Has several entries only if some locks have yielded to a writer, or were lost with their leader.
     kept: Vec<Kept<Lock>>,
 }
 
 struct Kept<Lock> {
     ticket: u64,
+    /// The thread that runs the transaction. None if it is unknown, or has already released the lock.
     thread: Option<ThreadId>,
-    /// Has a mutex of its own, so that only its transaction waits for its release.
+    /// Each lock has its own mutex, so that a slow release blocks only that lock's transaction.
     lock: Arc<Mutex<Option<Lock>>>,
 }
 
@@ -39,7 +42,7 @@ impl<Lock> Default for GuessedLocks<Lock> {
 }
 
 impl<Lock> GuessedLocks<Lock> {
-    /// Returns the ticket for `take`. `thread` is the one that runs the transaction, if that is known.
+    /// Adds a lock to the list, and returns the ticket for `take`. `thread` runs the lock's transaction, if that is known.
     pub(super) fn keep(&self, lock: Lock, thread: Option<ThreadId>) -> u64 {
         let mut state = self.state.lock();
         state.last_ticket += 1;
@@ -48,6 +51,7 @@ impl<Lock> GuessedLocks<Lock> {
         ticket
     }
 
+    /// Removes a lock from the list. Waits if another thread is just releasing it.
     pub(super) fn take(&self, ticket: u64) -> Option<Lock> {
         let mut state = self.state.lock();
         let at = state.kept.iter().rposition(|it| it.ticket == ticket)?;
@@ -59,7 +63,8 @@ impl<Lock> GuessedLocks<Lock> {
     /// Calls `release` with this thread's latest lock that it has not released yet.
     pub(super) fn release_of_this_thread(&self, release: impl FnOnce(&mut Lock)) {
         let mut state = self.state.lock();
-        let Some(kept) = (state.kept.iter_mut()).rfind(|it| it.thread == Some(thread::current().id())) else {
+        let is_of_this_thread = |it: &&mut Kept<Lock>| it.thread == Some(thread::current().id());
+        let Some(kept) = state.kept.iter_mut().rfind(is_of_this_thread) else {
             return;
         };
         kept.thread = None;

@@ -1,4 +1,5 @@
-//! Keeps this host and the cluster agreed on `--one-instance`, and tells the cluster what the program does here.
+//! A program runs either on all hosts, or on one at a time (`--one-instance`). The cluster stores that mode, and this file checks
+//! that this host's options agree with it. It also tells the cluster what the program does here.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,17 +20,33 @@ pub(super) const NEEDS_ONE_INSTANCE: &str = "this cluster runs its program on on
 pub(super) const NEEDS_ALL_HOSTS: &str =
     "a host has ended --one-instance with --all-hosts. What to do: give all hosts the same options";
 
-const LOOK: Duration = Duration::from_secs(5);
-const ROUND: Duration = Duration::from_secs(2);
+const CHECK_EVERY: Duration = Duration::from_secs(5);
+const REPORT_EVERY: Duration = Duration::from_secs(2);
 
-/// Records the mode in the cluster. Fails with the kind `Invalid` if the cluster has another one.
+enum Mode {
+    OneInstance,
+    AllHosts,
+}
+
+impl Mode {
+    fn of(is_one_instance: bool) -> Self {
+        match is_one_instance {
+            true => Self::OneInstance,
+            false => Self::AllHosts,
+        }
+    }
+}
+
+/// Records this host's mode in the cluster. Fails if the cluster runs one instance, and this host has neither `--one-instance` nor
+/// `--all-hosts`.
 pub(super) fn agree(member: &Member, options: &InstanceOptions) -> Result<()> {
     let leases = member.leases(PATIENCE)?;
     leases.record_start(&member.address)?;
-    match (leases.is_one_instance()?, options.one_instance) {
-        // An `activate` that was killed has left its request. One that still runs repeats it.
-        (true, true) => return leases.withdraw(&member.address).map(drop),
-        (false, true) => {
+    let (cluster_mode, own_mode) = (Mode::of(leases.is_one_instance()?), Mode::of(options.one_instance));
+    match (cluster_mode, own_mode) {
+        // Withdraw any request to move the instance here, because its `activate` may have been killed. A running one asks again.
+        (Mode::OneInstance, Mode::OneInstance) => return leases.withdraw(&member.address).map(drop),
+        (Mode::AllHosts, Mode::OneInstance) => {
             return match member.member_without_leases()? {
                 None => leases.create(Right::Run),
                 // `Retry` keeps this node running, so that the other members can be replaced one by one.
@@ -41,9 +58,9 @@ pub(super) fn agree(member: &Member, options: &InstanceOptions) -> Result<()> {
                 }),
             };
         }
-        (true, false) if options.all_hosts => leases.end_one_instance()?,
-        (true, false) => return Err(Failure::new(NEEDS_ONE_INSTANCE)),
-        (false, false) => {}
+        (Mode::OneInstance, Mode::AllHosts) if options.all_hosts => leases.end_one_instance()?,
+        (Mode::OneInstance, Mode::AllHosts) => return Err(Failure::new(NEEDS_ONE_INSTANCE)),
+        (Mode::AllHosts, Mode::AllHosts) => {}
     }
     if options.is_supervised() {
         leases.create(Right::Start)?;
@@ -53,7 +70,7 @@ pub(super) fn agree(member: &Member, options: &InstanceOptions) -> Result<()> {
     Ok(())
 }
 
-/// Returns whether the right to run the only instance is with another host.
+/// Returns true if another host has the right to run the only instance.
 pub(super) fn is_active_elsewhere(member: &Member) -> Result<bool> {
     let leases = member.leases(PATIENCE)?;
     let is_other = |host: &str| !host.is_empty() && host != member.address;
@@ -62,17 +79,13 @@ pub(super) fn is_active_elsewhere(member: &Member) -> Result<bool> {
 
 /// Calls `found` when another host has begun `--one-instance`.
 pub(super) fn watch(member: Member, found: impl Fn() + Send + 'static) -> Result<Periodic> {
-    Periodic::start("run-mode", LOOK, move || {
-        // The node's own list of databases spares an idle cluster the question.
-        if has_database(&member.node, LEASES)
-            && member
-                .leases(PATIENCE)
-                .and_then(|it| it.is_one_instance())
-                .unwrap_or(false)
-        {
+    Periodic::start("run-mode", CHECK_EVERY, move || {
+        let is_one_instance = || member.leases(PATIENCE).and_then(|it| it.is_one_instance());
+        // Check the node's own list of databases first, so that a cluster without leases gets no query.
+        if has_database(&member.node, LEASES) && is_one_instance().unwrap_or(false) {
             found();
         }
-        LOOK
+        CHECK_EVERY
     })
 }
 
@@ -84,6 +97,6 @@ pub(super) fn report(member: Member, activity: Arc<Activity>) -> Result<Periodic
         if reported != Some(state) {
             reported = leases.report(&member.address, state.0, state.1).ok().map(|()| state);
         }
-        ROUND
+        REPORT_EVERY
     })
 }
