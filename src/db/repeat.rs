@@ -17,7 +17,7 @@ impl SharedSession {
             let outcome = body().map_or_else(|| self.commit_managed().map(|()| None), |failure| Ok(Some(failure)));
             let outcome = match outcome {
                 Ok(None) => return outcome,
-                // The failure may rest on a commit that is lost.
+                // Report a failed rollback first, because the body may have failed on data from a commit that is lost.
                 Ok(Some(_)) => self.roll_back_managed().and(outcome),
                 Err(_) => {
                     let _ = self.roll_back_managed();

@@ -105,7 +105,7 @@ impl Engine {
         });
         callbacks.storage.write_refusal.get_or_init(|| store::WriteRefusal {
             reason: Arc::clone(&options.write_refusal),
-            // Without its lease a program would stop, although it can still read.
+            // Keep leases renewable. Without its lease a program would stop, although it can still read.
             exempt: dqlitepy_common::lease::DATABASE,
         });
         let raw = sys::glue_options {

@@ -50,7 +50,7 @@ pub(crate) struct Query<'a> {
     pub(crate) request: &'a [u8],
     pub(crate) describes: bool,
     pub(crate) limit: Limit,
-    /// SQLite cannot be stopped in time while it compiles.
+    /// False for a call with a strict time limit, because SQLite cannot be stopped in time while it compiles.
     pub(crate) may_compile: bool,
 }
 
@@ -77,8 +77,8 @@ impl Pages for Traced<'_> {
     fn read(&mut self, position: u64, into: &mut [u8]) -> bool {
         self.numbers.push((position / PAGE_SIZE as u64 + 1) as u32);
         let has_read = self.pages.read(position, into);
-        // Each transaction begins by comparing these bytes with those of the cached page 1. A difference makes SQLite drop its own
-        // cache, whose pages it would otherwise use unseen.
+        // Falsify the change counter. Each transaction compares it with that of the cached page 1, and a difference makes SQLite
+        // drop its cache. Reads from that cache would be missing from the trace.
         if let (true, [counter, ..]) = (position == Field::ChangeCounter as u64, into) {
             *counter ^= 0x80;
         }

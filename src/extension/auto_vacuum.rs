@@ -61,7 +61,7 @@ impl AutoVacuum {
         is_outdated
     }
 
-    /// Call it with the stored page 1 before the host reads a new state.
+    /// Records whether the database is still new. Call it with the stored page 1 before the host reads a new state.
     pub(super) fn follow(&mut self, first: &Page) {
         let had_tables = Field::Size.get(first) > 0 && Field::SchemaVersion.get(first) > 0;
         if pages::is_unused(first) && !had_tables && Field::LargestRoot.get(first) == 0 {

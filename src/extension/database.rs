@@ -223,7 +223,7 @@ impl Shared for Database {
     }
 
     fn keep_session(&self, session: Session) {
-        // An idle session has needed no search, which would have bound the connector.
+        // Bind the connector here. Usually the search for the leader does that, but a reused session has needed no search.
         session.connector().set_bound(true);
         let mut idle = IDLE.get().lock();
         idle.push_back((std::ptr::from_ref(self).addr(), session));

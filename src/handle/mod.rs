@@ -63,7 +63,7 @@ macro_rules! objects {
 
 objects! {
     0 Lease "lease";
-    // A further bit for the kind would halve the serial numbers.
+    // Watchers share the kind of leases, because a further bit for the kind would halve the serial numbers.
     0 Watcher "watcher";
     1 Node "node";
     2 Client "client";

@@ -83,7 +83,8 @@ impl Hold {
                 message: "the node is starting, and asks the listed nodes for their clusters".to_owned(),
             });
         }
-        // New members would hold nobody, and would serve this node's old data once it has stopped.
+        // Refuse new members during this hold. They would not hold clients back, and would serve this node's old data once it has
+        // stopped.
         if header.kind == ADD
             && self.resumes_alone.load(Ordering::Acquire)
             && self.exception.lock().as_deref() == Some("")

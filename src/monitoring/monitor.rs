@@ -105,7 +105,7 @@ pub(crate) struct Monitor {
 
 impl Monitor {
     pub(crate) fn new(id: u64, address: &str, limits: Limits) -> Self {
-        // Those of an earlier node at this address.
+        // Discard the sums that an earlier node at this address has left.
         Self::take_own_attempts(address);
         Self {
             node: format!("node {id} at {address}"),

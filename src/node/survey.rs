@@ -54,7 +54,7 @@ pub(crate) struct Surveyor {
 #[derive(Default)]
 pub(super) struct Findings {
     pub(super) hosts: Vec<Host>,
-    /// The same hosts' whole answers and errors.
+    /// The complete answers and errors from which `hosts` was derived.
     pub(super) survey: Survey,
     /// The addresses and ids of the successors among them.
     pub(super) successors: Vec<(String, ClusterId)>,

@@ -41,7 +41,7 @@ pub(super) fn remember(dir: &Path) {
     USED.set(Some(used));
 }
 
-/// `dir` is resolved.
+/// Removes the records of `dir`, which must be a resolved path.
 pub(super) fn forget(dir: &Path) {
     let _changing = CHANGING.get().lock();
     let mut used = USED.get().unwrap_or_default();

@@ -78,7 +78,7 @@ pub(crate) fn shut_down() -> Result<()> {
     stop(|_| true)
 }
 
-/// `dir` is resolved.
+/// Stops the nodes on port 0 in `dir`, which must be a resolved path.
 pub(super) fn stop_on_port_0(dir: &Path) -> Result<()> {
     stop(|it| it.cluster.chooses_port() && it.cluster.dir().is_some_and(|own| resolve(own) == dir))
 }

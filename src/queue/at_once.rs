@@ -16,7 +16,7 @@ const MOST_SLOW_TEXTS: usize = 32;
 /// The attempts of one queue.
 #[derive(Default)]
 pub(super) struct Budget {
-    /// Since the last poll. A running attempt counts with `LONGEST`, because several threads may submit.
+    /// The time of the attempts since the last poll. A running attempt counts with `LONGEST`, because several threads may submit.
     spent: Duration,
     /// The hashes of texts without their literals, each with its remaining skips.
     slow: VecDeque<(u32, u8)>,

@@ -1,4 +1,4 @@
-//! Writes rows as a pickle of protocol 3, whose values equal those that Python's parser makes of `json`'s.
+//! Writes rows as a pickle of protocol 3, with the same values that Python would parse from the output of `json`.
 //!
 //! Python reads that in one call and without escapes, which in JSON make a blob up to six times as long.
 
@@ -198,7 +198,8 @@ impl Pickle {
         self.out.put(&[TUPLE3, REDUCE]);
     }
 
-    /// The only place that writes outside bytes. Their length precedes them, so Python never takes them for opcodes.
+    /// Writes a text or a blob. No other function writes bytes that come from the user. Their length precedes them, so Python never
+    /// takes them for opcodes.
     fn counted(&mut self, opcode: u8, bytes: &[u8]) {
         match u32::try_from(bytes.len()) {
             Ok(length) if self.out.can_take(bytes.len()) => {

@@ -316,7 +316,8 @@ fn merge(path: &Path, marker: &[(String, String)], uri: &[(String, String)]) -> 
     Ok(merged)
 }
 
-/// SQLite would not show a later connection's URI to the extension. `dqlitepy run` does not pass this parameter on.
+/// Refuses `cache=shared`, with which SQLite would not show a later connection's URI to the extension. `dqlitepy run` does not pass
+/// this parameter on.
 fn refuse_shared_cache(uri: &[(String, String)]) -> Result<()> {
     if uri.iter().any(|(key, value)| key == "cache" && value == "shared") {
         return Err(Error::invalid(

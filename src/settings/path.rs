@@ -7,7 +7,7 @@ use crate::error::{Error, Result};
 
 const SQLITE_HEADER: &[u8] = b"SQLite format 3\0";
 
-/// Refuses each folder but the node's `dir` and its parent, because `ada/app.db` and `bob/app.db` would be one database.
+/// Refuses every folder except the node's `dir` and its parent, because `ada/app.db` and `bob/app.db` would be one database.
 pub(super) fn check_folder(path: &Path, dir: Option<&Path>, database: &str) -> Result<()> {
     let folder = resolve(path.parent().unwrap_or(path));
     if let Some(dir) = dir.filter(|dir| !dir.exists() && folder.join("info.yaml").exists()) {

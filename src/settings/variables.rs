@@ -1,5 +1,5 @@
-//! Notices the variables of the program `dqlitepy`, which `open` and the extension do not apply: a test in an operator's shell
-//! would then join production.
+//! Detects environment variables that are meant for the program `dqlitepy`. `open` and the extension do not apply them, because a
+//! test in an operator's shell would then join production.
 
 use std::env;
 

@@ -92,7 +92,8 @@ pub(crate) fn judge(action: Action<'_>) -> Verdict {
     }
 }
 
-/// `defer_foreign_keys` counts only while it is on, which vendor/glue/gateway/session_state.c asks SQLite.
+/// Leaves `defer_foreign_keys` out, because it counts only while it is on. vendor/glue/gateway/session_state.c asks SQLite for
+/// that.
 fn is_unrepeatable(pragma: &[u8]) -> bool {
     let mut harmless = (REPEATABLE_PRAGMAS.split(' ').chain(STATELESS_PRAGMAS)).chain(["defer_foreign_keys"]);
     !harmless.any(|known| pragma.eq_ignore_ascii_case(known.as_bytes()))

@@ -233,7 +233,7 @@ impl SharedSession {
             core.drop_connection("the session was closed");
             *self.hold.lock() = None;
         }
-        // Its end may take long, so it is dropped without the lock.
+        // Drop the companion without the lock, because that may take long.
         let _companion = self.companion.lock().take();
     }
 

@@ -53,7 +53,7 @@ impl Session {
 
     /// Takes over the connections of a closed session. This session must never have connected.
     pub(in crate::db) fn adopt_connections(&mut self, found: Connections) {
-        // Their OPEN has sent the zone of that time.
+        // Do not adopt them after a change of the time zone, because their OPEN may have sent the former one.
         if time_zone::has_switched() {
             return;
         }

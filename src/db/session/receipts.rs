@@ -128,7 +128,8 @@ pub(super) fn await_undecided(session: &Session, deadline: Instant) -> Result<()
     Ok(())
 }
 
-/// Completes an empty COMMIT. It needs no replay after a failover, which would fail if the lock's next holder has committed.
+/// Completes an empty COMMIT by waiting until its base is durable. After a failover it only confirms the base, because a replay
+/// would fail if the lock's next holder has committed.
 #[cold]
 pub(super) fn await_base(session: &mut Session, deadline: Instant) -> Result<()> {
     // The leader holds any statement until the base is durable.
@@ -168,7 +169,8 @@ pub(super) fn confirm_base(session: &mut Session, deadline: Instant) -> Result<(
     }
 }
 
-/// Most bases have long been committed. Any member can confirm that, even without a leader or a majority.
+/// Asks the other members whether they have applied the base. Most bases have long been committed, and any member can confirm that
+/// without a leader or a majority.
 fn is_applied_by_follower(session: &Session, question: &Question, deadline: Instant) -> bool {
     let connector = session.connector().for_call(session.wake());
     let now = Instant::now();

@@ -1,7 +1,8 @@
 //! Tracks what a session's SQL has left on its connection, so that a new connection gets it too or its loss is reported.
 //!
 //! The leader decides what is carried over and what keeps it in place (vendor/glue/gateway/session_state.c), and reports that. The
-//! session's own reading of the SQL counts where a report is missing: with earlier releases, and after a write without an answer.
+//! session's own reading of the SQL counts where a report is missing: with a leader of 0.10 or go-dqlite, and after a write without
+//! an answer.
 
 use std::time::UNIX_EPOCH;
 

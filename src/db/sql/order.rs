@@ -1,4 +1,4 @@
-//! Refuses a sequence of values that numbered names would receive in another order than their numbers say.
+//! Refuses positional values for parameters such as `$2` and `$1`, if SQLite would bind them in another order than their numbers.
 //!
 //! SQLite takes `$2`, `:2` and `@2` for names, and gives them their indexes in the order of their first appearance. Callers who
 //! know other databases expect the second value there.
@@ -13,7 +13,7 @@ use crate::error::{Error, Result};
 /// Call it before all parameters of a statement get their values by position.
 #[inline]
 pub(crate) fn check_sequence(sql: &str) -> Result<()> {
-    // Most texts need not be split.
+    // Look for such a parameter first, so that most texts need not be split into tokens.
     let is_before_digit = |at: &usize| sql.as_bytes().get(at + 1).is_some_and(u8::is_ascii_digit);
     let mut signs = memchr3_iter(b'$', b':', b'@', sql.as_bytes()).filter(is_before_digit);
     if signs.next().is_none() {

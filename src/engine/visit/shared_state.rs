@@ -37,7 +37,7 @@ unsafe impl Content for SharedState {
 
 // SAFETY: see its fields.
 unsafe impl Content for PendingPages {
-    /// Page numbers reveal which tables are written, and how they grow.
+    /// Only the node's user may read it, because page numbers reveal which tables are written, and how they grow.
     const MODE: c_int = 0o600;
 
     fn token(&self) -> &AtomicU64 {
@@ -190,7 +190,7 @@ extern "C" fn glue_publisher_free(publisher: Option<Box<Publisher>>) {
     or_default(|| drop(publisher));
 }
 
-/// Writes five words.
+/// Writes the five words of `Location`.
 #[unsafe(no_mangle)]
 extern "C" fn glue_publisher_locate(publisher: &Publisher, words: &mut [u64; 5]) {
     or_default(|| *words = publisher.location);

@@ -163,7 +163,7 @@ unsafe fn register(api: Api) -> Result<()> {
 thread_local! {
     /// Whether the name of the database that SQLite is opening has no folder. xOpen gets only the result of xFullPathname.
     static HAS_BARE_NAME: Cell<bool> = const { Cell::new(false) };
-    /// That name, if xFullPathname has followed a symbolic link.
+    /// The name that SQLite is opening, if xFullPathname has followed a symbolic link.
     static LINKED_NAME: Cell<Option<PathBuf>> = const { Cell::new(None) };
 }
 

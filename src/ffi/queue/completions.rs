@@ -13,7 +13,7 @@ use crate::{handle, memory};
 /// Writes `completion` to the caller's C struct. Creates a handle for any session, statement or rows in the result.
 pub(super) fn write(completion: Completion, place: &mut MaybeUninit<dqlitepy_completion>) {
     let place = place.write(dqlitepy_completion::default());
-    // The place has the error.
+    // Ignore the returned error, because `complete` has also written it to the struct.
     let _ = complete(place, completion.token, completion.outcome);
 }
 

@@ -67,7 +67,7 @@ struct Stored {
 impl Stored {
     /// Takes nothing from a directory that may be a copy.
     fn read(dir: &Path, address: Option<&Address>) -> Self {
-        // The proof comes first, because a start may change the address.
+        // Check for a copy before reading the address, because a start in between may change the address.
         let is_original = original::is_proven(dir);
         let me = read_node(dir).and_then(|me| check_address(dir, me, address));
         let me = me.and_then(|me| is_original.then_some(me).ok_or_else(|| may_be_copy(dir)));
@@ -147,7 +147,7 @@ fn read_node(dir: &Path) -> Result<Entry> {
 }
 
 impl AttachedNode {
-    /// Creates no file. Fails only for a cause that the start of the node would not end.
+    /// Creates no file. Succeeds if the node has merely not started yet, and fails for every other obstacle.
     pub(crate) fn new(dir: &Path, wishes: Wishes) -> Result<Arc<Self>> {
         let node = Arc::new(Self {
             dir: dir.to_owned(),
@@ -169,8 +169,8 @@ impl AttachedNode {
         !self.lacks_extensions.load(Ordering::Relaxed)
     }
 
-    /// The last known cluster stays in use while the directory is replaced, its node is stopped or its disk hangs, so that calls
-    /// reach the other members.
+    /// Returns the directory's content, which is read again after `FRESH`. The last known cluster stays in use while the directory
+    /// is replaced, its node is stopped or its disk hangs, so that calls reach the other members.
     fn stored(&self) -> Stored {
         if self.stored.lock().read_at.elapsed() > FRESH {
             let dir = self.dir.clone();
@@ -253,7 +253,7 @@ impl Local for AttachedNode {
             files: stored.certificate,
             next: OnceLock::new(),
         });
-        // Another thread may have appended the same.
+        // If this fails, another thread has just appended a link.
         let _ = last.map_or(&self.first, |it| &it.next).set(link);
         Ok(())
     }

@@ -23,7 +23,7 @@ use crate::wire::Release;
 /// the node must have run with such a build, and may have joined another cluster during that run. `ClusterIdentity::load`
 /// therefore discards the stored identity in that case.
 const ALONE: &str = "alone\n";
-/// The beginnings of the lines that precede it.
+/// The beginnings of the lines that precede `ALONE`.
 const FOUNDED: &str = "founded ";
 const SERVES: &str = "serves ";
 const RESTORED: &str = " restored";

@@ -12,7 +12,7 @@ use crate::node::directory::files;
 
 /// Returns true if a node runs in this very directory, or a service has run there since the host's boot.
 pub(super) fn is_proven(dir: &Path) -> bool {
-    // A start that is going to fail holds the lock for moments too.
+    // Ignore the lock of a node that is still starting, because a start in a copy also holds it briefly before it fails.
     let is_starting = || File::open(dir).is_ok_and(|dir| Claims(dir).sees_loading());
     has_service_run_in(dir) || (is_locked(dir) && !is_starting() && is_locked(dir))
 }

@@ -209,7 +209,7 @@ fn judge<'a>(
     let surveyor = Surveyor::new(config).of_member(id, callbacks.withdrawals.addresses());
     let found = surveyor.for_call(slot).survey(&own_with(cluster.clone()), limit)?;
     if let Some(before) = cluster.lone.filter(|_| !found.survey.reports.is_empty()) {
-        // Those hosts may have joined this node during the survey, or it may have got data.
+        // Look at this node again, because the hosts that answered may have joined it during the survey, or it may have got data.
         cluster.lone = lone(node, &node.status()?)?.map(|now| Lone {
             content: now.content,
             ..before
@@ -228,8 +228,8 @@ fn obey<'a>(case: Case<'a>, node: Option<&Instance>) -> Result<(Verdict, Case<'a
 
 /// Returns None if the node's cluster has had another member.
 fn lone(node: &Instance, status: &Status) -> Result<Option<Lone>> {
-    // The log shows that only until the node changes its address. After that `cluster-id` does, but it records a second member
-    // later than the log, and the log may have lost that member through damage.
+    // The log shows that the node is lone only until the node changes its address. After that, rely on `cluster-id`. Check the
+    // members and the mark of doubt too: the file records a second member later than the log, and a damaged log may have lost it.
     let is_marked =
         || lists_others(node) && node.callbacks().identity().is_alone() && doubt::read(node.dir()).is_none();
     let is_lone = status.lone || (is_marked() && node.members()?.len() == 1);

@@ -61,7 +61,8 @@ impl Case<'_> {
         error
     }
 
-    /// Lets the lone nodes that wait for this one serve, unless the verdict has rested on an emptiness that has just ended.
+    /// Tells the lone nodes that wait for this one that they may serve. If this node has yielded because it was empty, and has got
+    /// data since, it removes its stored refusal instead.
     fn withdraw(&self, node: &Instance) {
         let me = &self.own.address;
         if self.is_empty() && node.callbacks().has_data() {

@@ -30,7 +30,7 @@ pub(super) struct Schema {
 pub(super) struct Job {
     pub(super) id: u64,
     pub(super) query: Arc<BoundStatement>,
-    /// None if the run has to read it.
+    /// None if the run has to read the schema itself.
     pub(super) schema: Option<Arc<Schema>>,
 }
 
@@ -39,7 +39,7 @@ pub(super) struct Reading {
     pub(super) parts: VecDeque<Part>,
     pub(super) hash: u64,
     pub(super) pages: Footprint,
-    /// Present if the run has read it. `pages` then includes the schema's.
+    /// Present if the run has read the schema. `pages` then includes the schema's.
     pub(super) schema: Option<Schema>,
 }
 
@@ -47,7 +47,7 @@ pub(super) struct Reading {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Until {
     NewRows,
-    /// Also the knowledge that the rows are unchanged.
+    /// New rows, or a run that shows that the rows are unchanged.
     Refreshed,
 }
 
@@ -88,7 +88,7 @@ struct Entry {
 pub(super) struct Board {
     entries: HashMap<u64, Entry>,
     queue: VecDeque<u64>,
-    /// No reported change has touched it.
+    /// The schema that a run has read, until a reported change touches its pages.
     schema: Option<Arc<Schema>>,
     /// Whether the leader has answered once. Earlier runs would have to be repeated.
     is_following: bool,
@@ -122,14 +122,14 @@ fn closed() -> Error {
     Error::new(Kind::Shutdown, "the watcher was closed during the call")
 }
 
-/// Above all not Timeout, which means that the rows are unchanged.
+/// Converts an outage to `Kind::NoLeader`. It must never be `Kind::Timeout`, which tells the caller that the rows are unchanged.
 fn unknown(error: &Error) -> Error {
-    // The caller cannot follow the advice about the run's transaction.
+    // Cut off the advice to roll back, because the run's transaction is not the caller's.
     let cause = error.message().split(". Call ROLLBACK").next().unwrap_or_default();
     Error::new(Kind::NoLeader, cause).at("it is not known whether the watched rows have changed")
 }
 
-/// The watcher continues after it, because the cause may be a passing load.
+/// Returns the error for a run that has timed out. The watcher continues after it, because the load may pass.
 pub(super) fn too_slow(timeout: Duration) -> Error {
     let text = format!(
         "the watched query is too slow: it has not ended within the connection's timeout of {} ms. Make it cheaper, or raise \
@@ -149,7 +149,7 @@ fn not_begun(timeout: Duration) -> Error {
 }
 
 impl Entry {
-    /// Makes an outage the result, once in each timeout of the session. Returns true if it has.
+    /// Stores an outage as the entry's result, at most once in each timeout of the session. Returns true if it has done so.
     fn report_if_overdue(&mut self, outage: Option<&(Instant, Error)>, now: Instant) -> bool {
         let timeout = self.query.session().timeout();
         let Some((_, error)) = outage.filter(|it| now >= self.patient_since.max(it.0) + timeout) else {
@@ -249,14 +249,14 @@ impl Board {
         Ok(Change::Awaited(ticket))
     }
 
-    /// Returns the callback, for the caller to drop without its lock.
+    /// Removes a waiter. Returns its callback, which the caller must drop after it has released its lock.
     pub(super) fn forget(&mut self, id: u64, ticket: u64) -> Option<Changed> {
         let waiters = &mut self.entries.get_mut(&id)?.waiters;
         let at = waiters.iter().position(|it| it.ticket == ticket)?;
         Some(waiters.swap_remove(at).notify)
     }
 
-    /// Takes an answer of the leader.
+    /// Records an answer of the leader, and marks the queries whose pages it touches as stale.
     pub(super) fn note_answer(&mut self, touched: Option<&Touched>) {
         (self.is_following, self.outage) = (true, None);
         let Some(mut touched) = touched else { return };
@@ -282,7 +282,7 @@ impl Board {
         }
     }
 
-    /// Takes the failure of a question to the leader, whose answer was due at `due`.
+    /// Records that a question to the leader has failed. Its answer was expected at `due`.
     pub(super) fn note_outage(&mut self, due: Instant, error: Error, now: Instant) {
         self.outage = Some((self.outage.as_ref().map_or(due, |it| it.0), error));
         for entry in self.entries.values_mut() {
@@ -318,12 +318,12 @@ impl Board {
         }
     }
 
-    /// Returns how many runs could begin now, or more.
+    /// Returns an upper bound of the runs that could begin now. The queue may still list closed watchers.
     pub(super) fn jobs(&self) -> usize {
         if self.is_following { self.queue.len() } else { 0 }
     }
 
-    /// Returns the next run. `finish` has to follow.
+    /// Returns the next run. The caller must pass its result to `finish`.
     pub(super) fn begin(&mut self) -> Option<Job> {
         while self.jobs() > 0 {
             let id = self.queue.pop_front()?;

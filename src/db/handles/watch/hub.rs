@@ -1,4 +1,4 @@
-//! Has the threads and sessions that the watchers of one database share. One thread follows the leader's changes, and a few others
+//! Owns the threads and sessions that the watchers of one database share. One thread follows the leader's changes, and a few others
 //! run the queries. `board` takes their results and decides.
 
 use std::hash::RandomState;
@@ -73,7 +73,7 @@ impl Hub {
             None => Self::start(origin).inspect(|hub| hubs.push(Arc::clone(hub)))?,
         };
         let mut state = hub.state.lock();
-        // With the lock, so that the end of the hub cannot miss the query.
+        // Check under the lock, so that a hub that is just ending cannot miss the new query.
         hub.wake.check()?;
         let id = state.board.add(Arc::clone(query), Instant::now());
         drop(state);
@@ -106,7 +106,7 @@ impl Hub {
     pub(super) fn leave(self: &Arc<Self>, id: u64) {
         let mut state = self.state.lock();
         state.board.remove(id);
-        // With the lock, so that the runner's next job cannot be hit.
+        // Interrupt under the lock, so that the interrupt cannot hit the runner's next job.
         if let Some(run) = state.running.iter().find(|it| it.id == id) {
             run.wake.interrupt();
         }
@@ -130,11 +130,12 @@ impl Hub {
         if state.board.jobs() > 0 && state.free > 0 {
             self.work.notify_one();
         } else if state.board.jobs() > 0 {
-            // Without a further thread the others do the work.
+            // If no thread can be started, the existing runners do the work.
             let _ = self.add_runner(&mut state);
         }
         let woken = std::mem::take(&mut state.board.woken);
-        // A queue's callback takes that queue's lock, under which it registers callbacks here.
+        // Unlock before the callbacks, to avoid a deadlock. A queue's callback takes that queue's lock, and the queue holds that
+        // lock while it registers callbacks here.
         drop(state);
         for (ready, result) in woken {
             ready(result);
@@ -151,7 +152,7 @@ impl Hub {
                 break end;
             }
             let idle_changes = self.update(|board| {
-                // This change does not count, because its runs have not ended yet.
+                // Read the count before this change is added, because its runs may still find new rows.
                 let idle_changes = board.idle_changes;
                 match answer {
                     Ok(touched) => board.note_answer(touched.as_ref()),
@@ -162,7 +163,7 @@ impl Hub {
             });
             let pause = match feed.as_ref().is_none_or(ChangeFeed::is_polled) {
                 true => ChangeFeed::PAUSE,
-                // The wait counts, so that a change which comes alone delays nothing.
+                // Subtract the time spent waiting for the answer, so that a change after a quiet period causes no pause.
                 false => (PAUSE_STEP.saturating_mul(idle_changes).min(LONGEST_PAUSE)).saturating_sub(now - asked_at),
             };
             if !pause.is_zero()
@@ -199,7 +200,7 @@ impl Hub {
                 continue;
             }
             let Some(job) = state.board.begin() else {
-                // One more than the usual number has waited for slow queries, and is needed again in the next burst.
+                // End a surplus thread. Keep one beyond the usual number, because each burst needs one that waits for slow queries.
                 if state.free > USUAL_RUNS + 1 {
                     break;
                 }

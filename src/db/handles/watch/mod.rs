@@ -68,8 +68,8 @@ impl Watcher {
         Ok(Self { hub, id, query })
     }
 
-    /// Returns the rows if they differ from the last ones, or None if they have not within `wait`. Before it says so, it also waits
-    /// for a run that is due.
+    /// Returns the rows if they differ from the last ones, or None if they have not within `wait`. Before it returns None, it also
+    /// waits for a run that is due.
     pub(crate) fn next(&self, wait: Duration) -> Result<Option<ResultRows>> {
         let (deadline, interrupts) = (Instant::now() + wait, self.query.session().interrupts());
         while Instant::now() < deadline {

@@ -21,7 +21,8 @@ use crate::error::{Error, Result};
 use crate::memory;
 use crate::wire::{Params, Request, Response, Rows, Value};
 
-/// The length makes SQLite read the texts of tables and indexes too, and so all pages of the schema.
+/// Lists the views. `length(sql)` makes SQLite read the texts of tables and indexes too, so that the footprint has all pages of the
+/// schema.
 const VIEWS: &str = "SELECT name, sql FROM sqlite_master WHERE CASE type WHEN 'view' THEN 1 ELSE length(sql) < 0 END";
 
 /// SQLITE_CONSTRAINT_FUNCTION, with which FOOTPRINT says that a statement has read the clock.
@@ -57,7 +58,7 @@ impl Runner {
             Err(error) if is_passing(&error) => error,
             result => return result,
         };
-        // A silent node also uses up the time, but does not answer a new connection either.
+        // Blame the query only if the node answers a new connection, because a silent node uses up the time too.
         let (now, timeout) = (Instant::now(), owner.timeout());
         let has_used_time = now + ChangeFeed::PAUSE >= deadline && now - began >= timeout / 2;
         match has_used_time && self.start_recording(now + ChangeFeed::QUESTION).is_ok() {
@@ -83,7 +84,7 @@ impl Runner {
         let begun = self.session.exec(&Statement::of("BEGIN READ ONLY"), deadline);
         let done = begun.and_then(|_| body(self));
         if done.is_err() {
-            // Rows may still be on their way.
+            // Disconnect, because rows of the failed query may still be on their way.
             self.disconnect("a watched query has failed");
         }
         self.session.roll_back(deadline);
@@ -185,7 +186,7 @@ impl Runner {
     }
 }
 
-/// Hashes the names and the values. Nodes differ in where they divide a result into messages.
+/// Hashes the names and the values. The raw bytes would not do, because nodes divide a result into messages at different places.
 fn hash(parts: &VecDeque<Part>, mut hasher: DefaultHasher) -> Result<u64> {
     parts.front().map(Part::names).hash(&mut hasher);
     for part in parts {

@@ -1,6 +1,7 @@
 //! Refuses the queries whose rows can change without a commit, by their text and that of the views which they name.
 //!
-//! The node also reports a run that has read the clock. That alone would pass `due < unixepoch()` as long as the table is empty.
+//! The node also reports a run that has read the clock. That check alone would accept `due < unixepoch()` as long as the table is
+//! empty.
 
 use std::collections::{HashMap, HashSet};
 
@@ -41,7 +42,7 @@ pub(super) fn check(sql: &str, values: &[Owned], views: &Views) -> Result<Basis>
     let (mut texts, mut seen, mut basis) = (vec![(None, sql)], HashSet::new(), Basis::Pages);
     while let Some((view, text)) = texts.pop() {
         let tokens: Vec<_> = Tokens::new(text).collect();
-        // A view's own name and columns look like a call.
+        // Skip a view's text up to AS, because its name and column list look like a function call.
         let first = view.and_then(|_| tokens.iter().position(|it| it.is("AS")));
         for at in first.unwrap_or(0)..tokens.len() {
             let name = name_of(&tokens[at]);
@@ -105,7 +106,7 @@ fn may_name_table(before: &[Token<&str>]) -> bool {
                         .any(|it| token.is(it))
                     || (token.is("WITH") && (at == 0 || defines_table()))
             };
-            // The search has a bound, so that long lists take linear time. Without its result the name counts.
+            // Bound the search, so that long lists take linear time. If it finds no clause, assume that the name may be a table's.
             outer
                 .by_ref()
                 .take(1000)

@@ -88,7 +88,7 @@ impl Connection {
                 }
             }
             if is_leader && let Some(carried) = state.report_to_restore() {
-                // That of OPEN has the values of a new connection.
+                // Discard the report that came with OPEN, because it has the values of a new connection.
                 self.take_report();
                 if (carried.changes, carried.total_changes) != (0, 0) {
                     let counts = format!("{} {}", carried.changes, carried.total_changes);

@@ -81,7 +81,7 @@ pub(in crate::db) struct Connection {
     pub(super) was_abandoned: bool,
     /// The value of last_insert_rowid() that came with the present statement's result.
     pub(super) reported_rowid: Option<i64>,
-    /// The report that nobody had taken when it was closed.
+    /// The report that nobody had taken when the connection was closed.
     last_report: Option<ConnectionReport>,
     /// The result of `Connector::begin_read`, until the statement or transaction has ended.
     pub(super) open_read: Option<Box<dyn Send + Sync>>,
@@ -132,7 +132,7 @@ pub(super) struct WorkerState {
 /// The node to which a connection leads, as far as attempts are concerned.
 #[derive(Clone, Copy)]
 pub(super) enum Beside {
-    /// The node has answered so many reads that could have been attempts.
+    /// The node has not been examined yet. `reads` counts the reads that it has answered in place of attempts.
     Unknown {
         reads: u8,
     },

@@ -229,12 +229,13 @@ impl Connection {
         let asked = self.ask_counters(deadline);
         let counters = self.after_success(asked)?;
         self.reported_rowid = counters.map(|(rowid, _)| rowid).filter(|rowid| *rowid != 0);
-        // Without an answer: each changed row has returned one. A caller that reads 0 might write again.
+        // Without an answer, report the number of returned rows, one for each changed row. A caller that saw 0 might write again.
         let (rowid, count) = counters.unwrap_or((0, returned | LACKS_ROWID));
         Ok(numbers(statement, rowid, count))
     }
 
-    /// Only a RESULT says whose rowid it has, but go-dqlite refuses the EXEC of a query.
+    /// Returns the last rowid and the number of changed rows. It prefers EXEC, because only a RESULT marks the rowid of an earlier
+    /// statement. go-dqlite refuses the EXEC of a query, and gets a QUERY.
     fn ask_counters(&mut self, deadline: Instant) -> Attempt<(i64, u64)> {
         if !self.keeps_receipts() {
             let [rowid, count] = self.integers(NUMBERS, deadline)?;

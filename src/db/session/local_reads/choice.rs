@@ -12,14 +12,15 @@ use crate::db::session::connection::rows::Receiver;
 use crate::db::session::{Place, Session, worker};
 use crate::db::sql::{Kind as Sql, Statement};
 
-/// Returns the connection beside which a query gets an attempt. Sends nothing and never waits.
+/// Returns the connection that provides the pages for a query's attempt, or None if it gets no attempt. Sends nothing and never
+/// waits.
 #[inline]
 pub(in crate::db::session) fn attempt_place(
     session: &mut Session,
     statement: &Statement<'_>,
     receiver: &Receiver<'_>,
 ) -> Option<Place> {
-    // The search for the leader has a lock that all sessions share. While attempts succeed, the node's role needs no look.
+    // Reuse the last role while attempts succeed, because looking it up takes a lock that all sessions share.
     let role = |session: &mut Session| match session.route {
         Route::Attempt(Place::Leader) => Node::Leads,
         Route::Attempt(Place::Copy) => Node::Follows,
@@ -96,7 +97,7 @@ fn facts(session: &mut Session, work: Work, needs_leader: bool, role: impl FnOnc
         (ReadMode::Linearizable, false) => Mode::EitherNode,
         _ => Mode::CopyFirst,
     };
-    // The other facts take longer to find, and matter only for such a call.
+    // Look up the node and the session's dependencies only if the call has a choice, because that takes longer.
     let has_choice = work != Work::Other && open == Open::Nothing && mode != Mode::Leader;
     let node = if has_choice { role(session) } else { Node::Absent };
     Facts {
@@ -118,8 +119,9 @@ fn begin_read(session: &mut Session, statement: &Statement<'_>) -> bool {
     session.copy.connection.open_read.is_some()
 }
 
-/// The same for a transaction on a host whose node leads, which has to wait instead. The leader's own wait for open transactions
-/// must admit new ones beside slow ones, so overlapping reads could outlast it.
+/// Like `begin_read`, for a transaction on a host whose node leads. If that node's process is leaving, this waits, because no other
+/// node could answer. The leader's own wait for open transactions is not enough: it admits new ones beside slow ones, so
+/// overlapping reads could outlast it.
 fn begin_read_beside_leader(session: &mut Session, deadline: Instant) {
     if session.in_transaction() || !session.connector().host_node_leads() {
         return;

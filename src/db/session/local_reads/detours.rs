@@ -20,7 +20,8 @@ pub(super) fn gain(session: &mut Session, statement: &Statement<'_>) -> Gain {
     }
 }
 
-/// Returns false if the leader has another time zone. A view or a parameter can hide the modifiers 'localtime' and 'utc'.
+/// Counts a detour, or returns false if the leader has another time zone. That applies to every statement, because a view or a
+/// parameter can hide the modifiers 'localtime' and 'utc'.
 #[cold]
 pub(super) fn begin(session: &mut Session, deadline: Instant) -> bool {
     let own_zone = session.copy.connection.time_zone(deadline);
@@ -32,7 +33,8 @@ pub(super) fn begin(session: &mut Session, deadline: Instant) -> bool {
     true
 }
 
-/// Connects a session that only reads to the leader. The copy answers the present read whether that succeeds or not.
+/// Opens a connection to the leader for a session that has only read so far. The copy answers the present read whether that
+/// succeeds or not.
 #[cold]
 pub(super) fn prepare(session: &mut Session, deadline: Instant) {
     let now = Instant::now();

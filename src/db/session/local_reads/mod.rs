@@ -34,7 +34,7 @@ pub(super) use detours::{end_detour, note_time};
 pub(crate) use mode::{ReadMode, Reads};
 pub(super) use proof::{await_fresh, await_pipelined};
 
-/// In the middle of rows, a node cannot send its reason.
+/// Lists the possible causes of an ended read, because a node cannot send its reason in the middle of rows.
 pub(super) const WHY_ENDED: &str = "this host's node ends a read if it stops, loses the leadership or loads a snapshot, or if the \
     changes since the read began would exceed its memory limit";
 

@@ -42,8 +42,8 @@ pub(super) struct Extras {
 }
 
 impl Extras {
-    /// Returns the credits for it. Parsing a page of the schema takes about as long as a request, and a worker that alternates
-    /// between many databases does that for every read.
+    /// Returns the credits that this work costs. Parsing a page of the schema takes about as long as a request, and a worker that
+    /// alternates between many databases does that for every read.
     ///
     /// In the node's process an answer saves no wake-up, but only about half of a request. Compiling a text that the node has
     /// compiled too then counts as well. VERSION keeps its price, or a commit before each read would end the attempts, and the
@@ -102,7 +102,7 @@ impl Credits {
         (balance >= LEAST).then_some((balance / CREDIT).unsigned_abs())
     }
 
-    /// Like `requests`, and after None counts the node's answer.
+    /// Like `requests`. If the text gets no attempt, it earns the small credit for a read that the node answers.
     pub(super) fn allow(&mut self, account: Account) -> Option<u32> {
         let requests = self.requests(account);
         if requests.is_none() {

@@ -33,8 +33,8 @@ use credits::{Extras, Outcome};
 use pool::Lent;
 use view::{Freshness, Node, View};
 
-/// In the node's process, the node answers so many reads of a connection first. Attempts need three further requests and the shared
-/// memory, which fewer reads would not repay.
+/// In the node's process, the node answers this many reads of a connection first. Attempts need three further requests and the
+/// shared memory, which fewer reads would not repay.
 const FIRST_READS_IN_NODE: u8 = 16;
 
 /// The repeatable PRAGMAs that change no SELECT's result.
@@ -167,7 +167,7 @@ pub(super) fn try_read(
         Effort::Usual { .. } => lent.seat.credits.allow(account),
         Effort::AtOnce { .. } => lent.seat.credits.requests(account),
     };
-    // The basis may need a wait, which a text without credit must not pay for.
+    // Check the credit first, because finding the basis may need a wait, which is wasted on a text without credit.
     let mut lent = connection.worker().ticket.and_then(|it| it.redeem(began));
     if lent.as_mut().is_some_and(|it| allowed(it).is_none()) {
         return Ok(None);
@@ -205,7 +205,7 @@ pub(super) fn try_read(
         _ => Outcome::Failed,
     };
     let is_in_process = connection.conn().is_ok_and(|conn| conn.is_in_process());
-    // An answer beside pending entries has saved the wait for their commit, which takes longer than its requests.
+    // Charge no requests for an answer beside pending entries. It has saved the wait for their commit, which takes longer.
     let cost = match answer.is_some() && basis.has_pending() {
         true => Extras { requests: 0, ..extras }.cost(false),
         false => extras.cost(is_in_process),
@@ -213,7 +213,7 @@ pub(super) fn try_read(
     seat.credits.settle(account, cost, outcome);
     lent.parsed = extras.parsed;
     let Some(answer) = answer else {
-        // The database may have left the pool.
+        // Free the reader if its database has left the pool.
         if pool::with(lent.seat.kept.database, effort, |_| ()).is_none() {
             lent.seat.kept.reader = None;
         }

@@ -25,7 +25,7 @@ const MOST_BYTES: usize = 16 << 20;
 const SHARE_OF_NODE: u64 = 16;
 const MOST_DATABASES: usize = 32;
 
-/// A thread that has this lock may only try those of the seats.
+/// A thread that holds this lock must never wait for a seat's lock, because a seat's holder may be waiting for this one.
 static POOL: PerProcess<RwLock<Pool>> = PerProcess::new();
 static ALL_SEATS: PerProcess<[Apart; SEATS]> = PerProcess::new();
 
@@ -36,7 +36,7 @@ struct Apart(Mutex<Seat>);
 
 #[derive(Default)]
 struct Pool {
-    /// The one that was looked up last is the last.
+    /// Ordered by their last look-up, with the most recent at the end.
     databases: Vec<Database>,
     last_id: u64,
     /// The value of `Kept::bytes` for each seat.
@@ -64,7 +64,7 @@ pub(super) struct Database {
 #[derive(Default)]
 pub(super) struct Seat {
     pub(super) kept: Kept,
-    /// They outlast sessions and readers, so that new ones create no credit.
+    /// The credits outlast sessions and readers, so that opening new ones earns no fresh credit.
     pub(super) credits: Credits,
     /// The reads that `Parsing` has not counted yet.
     reads: u32,
@@ -140,7 +140,7 @@ impl Lent {
             surplus.push(pool.vacate(at, seat));
         }
         pool.evict_pages();
-        // Other threads need not wait while SQLite frees a schema.
+        // Unlock before `surplus` is dropped, so that other threads need not wait while SQLite frees a schema.
         drop(pool);
     }
 }
@@ -176,7 +176,7 @@ pub(super) fn lend(node: &str, name: &str, account: Account, now: Instant) -> Op
         let (at, seat) = idle.swap_remove(found);
         return Some(Lent::new(seat, Ticket { seat: at, database }, now));
     }
-    // The same empty seat serves each time, so that its credits apply.
+    // Choose the same empty seat each time, so that its credits keep limiting the attempts.
     let empty = idle.iter().rposition(|(_, seat)| seat.kept.database == 0);
     let (at, mut seat) = idle.into_iter().nth(empty.unwrap_or(0))?;
     if !pool.parsing.allows() || pool.opening.is_some() || seat.credits.allow(account).is_none() {

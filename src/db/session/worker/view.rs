@@ -23,7 +23,7 @@ const LONGEST_TRUST: Duration = Duration::from_secs(1);
 
 /// The processor time for a statement, or for parsing a schema.
 const LONGEST: Duration = Duration::from_millis(10);
-/// In the node's process, a statement ends after so many pages, or after `LONGEST_IN_NODE`. The node runs longer ones without its
+/// In the node's process, a statement ends after this many pages, or after `LONGEST_IN_NODE`. The node runs longer ones without its
 /// loop lock anyway, and copies no pages for them.
 const MOST_READS_IN_NODE: u32 = 24;
 const LONGEST_IN_NODE: Duration = Duration::from_millis(1);
@@ -161,7 +161,7 @@ impl<'a> Node<'a> {
         let request = Request::Version {
             lineage: known.position.lineage,
             index: known.position.index,
-            // A leader's proof could wait for the pending entries.
+            // Ask for no proof beside pending entries, because a leader's proof could wait for them.
             term: basis.pending.map_or(0, |_| ANY_APPLIED),
         };
         let (position, state) = self.ask(&request, |answer| match answer {
@@ -345,7 +345,7 @@ impl Pages for View<'_, '_> {
             return false;
         }
         let number = (position / PAGE_SIZE as u64 + 1) as u32;
-        // The check of the whole answer decides. This one saves the rest of a scan, and its requests.
+        // Give up at the first pending page. `query` checks all pages anyway, but this saves the rest of a scan, and its requests.
         let is_in_vain = !self.is_loading_schema && !self.is_fresh(&[number]);
         if is_in_vain || position >= self.size() || self.read_page(number, page).is_none() {
             return false;

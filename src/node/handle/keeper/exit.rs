@@ -80,7 +80,7 @@ fn wait_for_reads(keepers: &[Arc<Keeper>], deadline: Instant) {
     keepers.iter().for_each(|it| it.reads.end());
     let leaving: Vec<_> = keepers.iter().filter_map(|it| Leaving::announce(it)).collect();
     leaving.iter().for_each(|it| it.wait_for_reads(deadline));
-    // The extension's node answers until the process has ended.
+    // Keep the claims until the process has ended, because the extension's node answers until then.
     std::mem::forget(leaving);
 }
 

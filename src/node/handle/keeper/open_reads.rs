@@ -16,7 +16,7 @@ use crate::node::handle::keeper::{Keeper, Place};
 use crate::sys;
 
 const LONGEST_WAIT: Duration = Duration::from_secs(2);
-/// New reads avoid the leaving node for at most so long, in case its process hangs.
+/// New reads avoid the leaving node for at most this long, in case its process hangs.
 const LONGEST_HOLD: Duration = Duration::from_secs(3);
 /// The reads of this period share one claim and one look, because three system calls would double the time of a cached read.
 const SHARED_FOR: Duration = Duration::from_millis(10);
@@ -36,7 +36,7 @@ struct State {
     /// Whether a period of `SHARED_FOR` is running.
     is_shared: bool,
     has_timer: bool,
-    /// Whether no other keeper runs the node.
+    /// True if the node runs here or is not shared, so that reads need no claim.
     is_needless: bool,
     has_ended: bool,
 }
@@ -134,7 +134,7 @@ pub(super) struct Leaving {
 impl Leaving {
     /// Returns None if the keeper has no node.
     pub(super) fn announce(keeper: &Keeper) -> Option<Self> {
-        // The keeper's own descriptor withdraws its claims as soon as the node begins to stop.
+        // Open a second descriptor, because the keeper's own withdraws its claims as soon as the node begins to stop.
         let claims = Claims(keeper.has_node().then(|| directory::open(&keeper.dir))?.ok()?);
         claims.announce_leaving();
         let since = Instant::now();
