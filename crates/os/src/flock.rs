@@ -7,9 +7,10 @@ use std::path::Path;
 
 use crate::sys;
 
-/// Returns true if a process is seen to hold the lock. Does not try it, which could make that process fail to get it.
+/// Returns true if a process is seen to hold the lock. Does not try to take the lock, because that could make a starting process
+/// fail to get it.
 pub fn is_held(path: &Path) -> bool {
-    // `holder` sees no other container, and `has_writer` needs leases.
+    // Ask in both ways: `holder` cannot see into other containers, and `has_writer` needs the kernel's file leases.
     File::open(path).is_ok_and(|file| sys::has_writer(&file)) || holder(path).is_some()
 }
 

@@ -21,7 +21,7 @@ static SQLITE_IS_LOST: AtomicBool = AtomicBool::new(false);
 /// child still has a single thread.
 static GENERATION: AtomicU64 = AtomicU64::new(0);
 
-/// The lock of `delay_forks`. A mutex would have waiters that a forked child lacks.
+/// The lock of `delay_forks`. It is no mutex, because a forked child would inherit a list of waiting threads that it does not have.
 static IS_DELAYING: AtomicBool = AtomicBool::new(false);
 
 /// A load-time constructor that installs the fork handler. Installing the handler later could race with a fork.

@@ -200,7 +200,7 @@ fn queue(level: Level, mut message: String) {
             return;
         };
         state.sink = Some(Arc::new(Box::new(sink)));
-        // The next message tries again.
+        // If no thread can be started, the next message tries again.
         let _ = start_thread(&mut state, spawn);
     }
     if state.sink.is_none() || state.ending > 0 {

@@ -9,7 +9,7 @@ use rustix::io::{Errno, FdFlags, fcntl_getfd, write};
 use crate::log::{self, Level};
 use crate::sys;
 
-/// A line is dropped if stderr has no room for so long, because a removal of the callback at exit waits for that line.
+/// A line is dropped if stderr stays full for this long, because the removal of the callback at exit waits for that line.
 const LONGEST_WAIT: Duration = Duration::from_millis(500);
 
 /// Applies to this process and its forked children. `is_reserved` says that descriptor 2 never becomes another file.
@@ -17,7 +17,8 @@ pub fn print_warnings(is_reserved: bool) {
     log::set_fallback(if is_reserved { print } else { print_unless_reused }, sys::spawn);
 }
 
-/// The number of a closed stderr goes to the program's next file, which runtimes open with close-on-exec.
+/// Prints nothing if descriptor 2 has close-on-exec. The program has then probably closed stderr, and its next file has got that
+/// number.
 fn print_unless_reused(level: Level, message: &str) {
     if fcntl_getfd(io::stderr()).is_ok_and(|flags| !flags.contains(FdFlags::CLOEXEC)) {
         print(level, message);

@@ -12,7 +12,7 @@ static KNOWN: Inherited<Arc<[&'static [u8]]>> = Inherited::new();
 
 /// Returns the present zone in the format of `wire::zone`. Each zone is encoded once, and never freed.
 pub fn encoded() -> &'static [u8] {
-    // A forked child would inherit the C library's lock of the zone, and wait for it forever.
+    // Delay forks, because a child would inherit the C library's lock of the zone, and wait for it forever.
     fork::delay_forks(|| {
         let known = KNOWN.get().unwrap_or_default();
         let found = known.iter().copied().find(|it| zone::resembles(it, utc_offset));

@@ -93,8 +93,8 @@ impl<Database: Shared> Snapshot<Database> {
             state = database.cache().learn(&known, source, update);
             let numbers = update.pending.0.iter().map(|word| u64::from_le_bytes(*word) as u32);
             pending = numbers.zip(update.pending.1.iter().copied()).collect();
-            // The cache may be ahead of a grant, by entries that only this host's follower vouches for. And a reader needs the
-            // state in the answer, because the node keeps that one for this connection.
+            // Go back to the state in the answer. The cache may be ahead of a granted lock, by entries that only this host's
+            // follower vouches for. A reader needs that state too, because the node keeps that one for this connection.
             if lock_wait.is_some() || update.position.index >= known.position.index {
                 state = state.back_at(update);
             }

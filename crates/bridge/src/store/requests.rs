@@ -126,7 +126,7 @@ extern "C" fn glue_store_list_changes(
     })
 }
 
-/// The same for the answer to FOOTPRINT.
+/// Writes the answer to FOOTPRINT into GLUE_LARGEST_VERSION bytes, and returns its size.
 #[unsafe(no_mangle)]
 extern "C" fn glue_file_list_footprint(file: &mut File, is_complete: bool, room: &mut [u8; LARGEST_VERSION]) -> usize {
     or_default(|| file.connection.list_footprint(is_complete, room))

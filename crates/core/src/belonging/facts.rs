@@ -37,7 +37,7 @@ pub struct Own {
 pub enum Stage {
     /// The directory has no cluster.
     Empty,
-    /// The same, but the node has decided to join one, and has not found it yet.
+    /// The directory has no cluster. The node has decided to join one, and has not found it yet.
     Joining,
     Member(Box<Cluster>),
 }
@@ -94,7 +94,8 @@ pub struct Founding {
 pub struct Led {
     pub leader: Member,
     pub members: Vec<Member>,
-    /// The listed addresses that belong to no present or former member. A removed member holds no older cluster.
+    /// The listed addresses that belong to no present or former member. A removed member is left out, because it cannot belong to
+    /// an older cluster.
     pub strangers: Vec<String>,
     /// A recovery has made this cluster.
     pub is_recovered: bool,
@@ -105,7 +106,7 @@ pub struct Led {
 pub struct Host {
     pub address: String,
     pub seen: Seen,
-    /// The host's cluster was recovered from ours while this address was a member's. A host can prove that although its
+    /// The host's cluster was recovered from ours while this address was a member's. A host can prove that even if its new
     /// certificate prevents all other answers.
     pub is_successor: bool,
 }

@@ -237,7 +237,7 @@ fn yields_address(lone: Lone, has_leader: bool, needs_address: bool) -> bool {
     if !founding.is_in_this_run && !is_young {
         false
     } else if has_leader {
-        // That cluster takes writes, and may have lost nothing but this host's disk.
+        // Yield, because that cluster takes writes, and may have lost nothing but this host's disk.
         true
     } else if founding.is_restore {
         false
@@ -246,7 +246,7 @@ fn yields_address(lone: Lone, has_leader: bool, needs_address: bool) -> bool {
     }
 }
 
-/// Returns true if the other voters are no majority.
+/// Returns true if the voters have no majority without the one at `address`.
 fn needs_address(members: &[Member], address: &str) -> bool {
     let voters = || members.iter().filter(|it| it.votes);
     2 * voters().filter(|it| it.address != address).count() <= voters().count()

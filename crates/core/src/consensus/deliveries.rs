@@ -10,11 +10,11 @@ use super::lease::Lease;
 use super::messages::{ARRIVAL_QUESTION, Message, is_same_run};
 use crate::variation::keeps;
 
-/// A question covers so many further entries, and is repeated after half of them.
+/// The leader asks for reports on this many further entries at a time, and asks again after half of them.
 const ASKED_ENTRIES: u64 = 64;
 /// With fewer early locks between two questions the reports cost more than they gain, as beside a dead or distant voter.
 const LEAST_LOCKS: u32 = 2;
-/// The leader then asks nothing for so many entries.
+/// After too few early locks, the leader asks for no reports during this many entries.
 const PAUSED_ENTRIES: u64 = 512;
 
 /// The state of one term.
@@ -78,8 +78,8 @@ impl Deliveries {
         }
     }
 
-    /// Returns the last index that was reported by the process which has sent the lease request `number`. That process uses no
-    /// lease while it lacks the entry, whereas a later one knows nothing of the report.
+    /// Returns the last index that was reported by the process which has sent the lease request `number`. Only that process counts:
+    /// it uses no lease while it lacks the entry, whereas a restarted one has forgotten the report.
     pub(super) fn reported_by_run(&self, id: u64, number: u64) -> u64 {
         let is_of_run = |report: &&Message| is_same_run(report.number(), number) || !keeps("report_of_same_run");
         record(&self.reports, id).filter(is_of_run).map_or(0, |it| it.index)

@@ -30,7 +30,7 @@ struct Holder {
     excused_at: u64,
     /// The number of the request for its last lease.
     number: u64,
-    /// Until then another of its processes may have a lease too.
+    /// Until this time, an earlier process of that member may still have a lease too.
     shared_until: u64,
 }
 
@@ -124,7 +124,8 @@ impl Grants {
     }
 
     /// Returns the next grant and its receiver. A grant of no duration serves only the reads that began before its request.
-    /// `lacks_shown` takes a member and the number of its request.
+    /// `lacks_shown` takes a member and its request's number, and tells whether it may lack an entry that a transaction has seen
+    /// early.
     pub(super) fn next_grant(
         &mut self,
         cluster: &Cluster,

@@ -199,7 +199,8 @@ impl Rules {
         }
     }
 
-    /// Returns for how many ms each write that anybody has seen is in this node's log, or has at most the index that is the second value.
+    /// Returns the rest of this node's lease in ms, and the commit index that came with it (0 on the leader). During that time,
+    /// each write that anybody has seen is in this node's log, or has at most that index.
     pub fn lease_for(&self, log: &LogState, now: u64) -> (u64, u64) {
         match self.read_lease.needed(&self.cluster, log, 0, now) {
             Some(granted) => (self.read_lease.shared_for(now), granted),

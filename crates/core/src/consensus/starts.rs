@@ -95,7 +95,8 @@ impl Starts {
         self.add_own(self.newest);
     }
 
-    /// Drops the smallest token, so that `knows` recognizes each dropped one. 0.10 has stored them in the order of their arrival.
+    /// Adds a token and drops the smallest one, so that `knows` recognizes each dropped one by its size. It sorts first, because
+    /// 0.10 stores tokens in the order of their arrival.
     fn add_own(&mut self, token: u64) {
         self.own.sort_unstable_by(|a, b| b.cmp(a));
         self.own[KEPT - 1] = self.own[KEPT - 1].max(token);

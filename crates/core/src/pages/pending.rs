@@ -35,7 +35,7 @@ pub struct PendingPages {
     /// As `SharedState::token`.
     pub token: AtomicU64,
     applied: AtomicU64,
-    /// Until then, each write that anybody has seen is applied or marked.
+    /// Until this time, each write that anybody has seen is applied or marked.
     valid_until: AtomicU64,
     /// The last entry that may touch any page of any database.
     everything: AtomicU64,
@@ -87,7 +87,7 @@ impl PendingPages {
     /// Takes the snapshot. `state` belongs to the same node. Call this, and take the time `now`, after the read has begun.
     #[inline]
     pub fn look(&self, state: &SharedState, database: DatabaseKey, now: u64) -> Seen<Pending> {
-        // A node that works may have acknowledged entries that it has not marked yet.
+        // Refuse while the node is busy, because it may have acknowledged entries that it has not marked yet.
         match state.applied() {
             Seen::Changing if keeps("idle_node") => return Seen::Changing,
             Seen::Unknown => return Seen::Unknown,
@@ -100,7 +100,8 @@ impl PendingPages {
         Seen::Current(Pending { applied, database })
     }
 
-    /// Returns true if a result is linearizable that depends only on `pages` of the applied state `index`.
+    /// Returns true if the pending entries leave `pages` untouched. A result that has read only those pages, in the applied state
+    /// `index`, is then linearizable.
     #[inline]
     pub fn spare(&self, pending: Pending, index: u64, pages: &[u32]) -> bool {
         let is_untouched = |page: &u32| self.slot(pending.database, *page).load(SeqCst) <= index;

@@ -25,7 +25,7 @@ use crate::variation::tunable;
 /// If at most this many pages have changed, a VERSION response includes their content as well as their numbers, so that the
 /// client need not request them with FETCH.
 const MOST_SENT: usize = 8;
-/// The same if only workers ask, which are on this host. Beside steady writers they would fetch those pages one by one.
+/// Replaces `MOST_SENT` if only workers ask. They are on this host, and beside steady writers would fetch those pages one by one.
 const MOST_SENT_TO_WORKERS: usize = 15;
 const _: () = assert!(6 * 8 + MOST_SENT_TO_WORKERS * (8 + PAGE_SIZE) <= LARGEST_VERSION);
 

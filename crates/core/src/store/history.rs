@@ -38,7 +38,8 @@ pub(super) const MOST_LISTED: usize = 4096;
 /// A database that uses less than one of so many parts of the history keeps its versions while another one uses more.
 const PARTS: usize = 8;
 
-/// Merged steps leave so many quarters of the history to the recent ones, because an idle connection looks like a reader.
+/// This many quarters of the history are reserved for recent steps. Merged steps could otherwise fill it, because an idle
+/// connection looks like a reader.
 const RECENT_QUARTERS: usize = 1;
 
 /// A database that loses so many pages (16 MiB) has *shrunk*. Its larger versions expire early, because its user wants the space.
@@ -85,7 +86,7 @@ pub(super) struct Record {
     /// The earliest log index at which the database can still be read.
     pub(super) oldest: u64,
     steps: VecDeque<Step>,
-    /// Belongs to the first of `steps`, one for each.
+    /// `merged[i]` belongs to `steps[i]`. Only the oldest steps have an entry.
     merged: VecDeque<Merged>,
     /// The part of `used` that those steps take.
     used_by_merged: (usize, usize),
@@ -352,7 +353,7 @@ impl History {
         self.spared.iter().any(|name| !known.contains(name))
     }
 
-    /// Returns true if the steps that are not merged take more than their least part of the history.
+    /// Returns true if the steps that are not merged take more than their reserved part of the history.
     fn has_many_recent(&self, database: &Name) -> bool {
         let recent = |it: &Record| (it.used.0 - it.used_by_merged.0, it.used.1 - it.used_by_merged.1);
         self.records

@@ -8,10 +8,10 @@ use super::node;
 use crate::pages::{DatabaseKey, Field, Page, PendingPages, without_allocation};
 use crate::variation::{keeps, tunable};
 
-/// Larger entries and longer backlogs are not worth the event loop's time.
+/// The most pages of an entry, and the most pending entries, that are marked one by one. More would delay the event loop.
 const MOST_PAGES: usize = 1000;
 const MOST_ENTRIES: u64 = 1024;
-/// Databases that share a place only lose the exception for page 1.
+/// The number of slots for remembered first pages. If two databases share a slot, their page 1 is merely marked more often.
 const FIRST_PAGES: usize = 32;
 
 /// The content of a log entry.
@@ -48,7 +48,7 @@ pub struct Marker {
     /// The last entry that was marked.
     index: u64,
     term: u64,
-    /// Known only from an unbroken run of marked entries.
+    /// Each is valid only while no entry has been skipped since it was recorded.
     first_pages: [Option<FirstPage>; FIRST_PAGES],
 }
 

@@ -80,7 +80,7 @@ pub(super) fn missing_file() -> Fault {
 pub(super) struct Watch {
     plenty_until: Mutex<Option<Instant>>,
     spare: AtomicUsize,
-    /// The further pages that may wait for a checkpoint: as far as the memory allows, and as far as the reserve covers them now.
+    /// The further pages that may wait for a checkpoint. The memory allows `most_extra`, and the reserve now covers `extra`.
     most_extra: AtomicUsize,
     extra: AtomicUsize,
     /// The last index of the log that the node had at its start.
@@ -136,8 +136,8 @@ impl Store {
         Some((space, unsaved))
     }
 
-    /// Lets so many more pages wait for a checkpoint while the data is large and the disk has plenty of space. The reserve grows by
-    /// as much first, so that the checkpoint succeeds even if another program fills the disk.
+    /// Lets this many more pages wait for a checkpoint while the data is large and the disk has plenty of space. The reserve grows
+    /// by as much first, so that the checkpoint succeeds even if another program fills the disk.
     pub fn allow_extra_unsaved(&self, pages: usize) {
         self.watch.most_extra.store(pages, Relaxed);
     }
@@ -292,7 +292,7 @@ impl Store {
 
     /// Refills the reserve as far as that leaves room for a log segment, and releases the part that no unsaved pages need.
     pub(super) fn refill_reserve(&self) {
-        // Before the measurement, which then includes all pages of a replay that has ended.
+        // Check this before the measurement, so that the measurement includes all pages of a replay that has ended.
         let is_replaying = self.catalog.lock().applied.0 < self.watch.replays_until.load(Relaxed);
         if let (Some(file), Some((space, unsaved))) = (&self.blocks.file, self.measure_disk()) {
             let in_use = match is_replaying {

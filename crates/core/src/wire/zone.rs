@@ -8,7 +8,7 @@ use super::cursor::{finish, put_blob};
 /// SQLite maps the years before 1970 and after 2037 to others, so it asks for no later time.
 const LAST_TIME: u32 = 2_147_385_600;
 const DAY: u32 = 86_400;
-/// Every offset of the time zone database has lasted longer since 1970.
+/// The distance between the times that `encode` probes. Since 1970, every offset in the time zone database has lasted longer.
 const STEP: u32 = 3 * DAY;
 /// Two and a half years, so that the samples alternate between winter and summer.
 const BETWEEN_SAMPLES: usize = 913 * DAY as usize;

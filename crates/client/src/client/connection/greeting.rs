@@ -49,7 +49,7 @@ impl Conn {
             let is_final =
                 matches!(answer, Ok(Response::Failure { code: NOT_LEADER, message }) if message != b"not leader");
             if is_first || is_final || !header.is_failure() {
-                // With its report, which the header announces.
+                // Keep the answer's report too, because the header announces it.
                 let whole = body.start - HEADER_LEN..self.filled.start;
                 let (kind, message) = (request.kind(), self.buffer[whole].to_vec());
                 self.early.push(EarlyAnswer { kind, message });

@@ -257,7 +257,7 @@ impl Conn {
         self.runs_statement = matches!(request, Request::Query { .. } | Request::QuerySql { .. });
         let room = request.room();
         let size = room + self.deferred.encoded.len();
-        // The node would close the connection, which looks like a reason for a retry.
+        // Refuse an oversized request here. The node would close the connection, and the caller would then retry in vain.
         let refusal = if room as u64 > limits::REQUEST_AT_PORT && !self.stream.has_shortcut() {
             too_long(room)
         } else if self.out.try_reserve(size).is_err() {

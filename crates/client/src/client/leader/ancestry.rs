@@ -36,7 +36,7 @@ pub(super) fn check(
         return Ok(());
     }
     let difference = format!("leads the cluster {}, {HAS_USED} {used}", leader.id);
-    // A connection opens only one database, and the caller needs its own for the session's.
+    // Dial a second connection. A connection opens only one database, and the caller needs the first for its session.
     let asked = dialer
         .dial(address, deadline)
         .and_then(|mut conn| is_restored_from(&mut conn, leader.id, used, deadline));

@@ -30,7 +30,7 @@ impl Connector {
     }
 
     /// Says whether the connector has to stay with its last cluster, as it does once a session has used it. False lets the next
-    /// search accept another one. That is for an owner that keeps the connector beyond its connections.
+    /// search accept another one. An owner needs that if it keeps the connector after it has closed all connections.
     pub fn set_bound(&self, is_bound: bool) {
         let contacts = self.dialer().contacts;
         contacts.is_bound.store(is_bound, Ordering::Relaxed);

@@ -234,7 +234,7 @@ impl Connector {
             (ours, theirs) => ours.is_none() && theirs.is_none(),
         };
         let (contacts, others) = (&self.dialer.contacts, &other.dialer.contacts);
-        // One that has not connected yet would take the cluster that has the listed addresses now.
+        // If `other` has used no cluster yet, it would choose the one at the listed addresses. So our leader must be listed.
         let has_listed_leader = || self.remembered.lock().as_ref().is_some_and(|it| contacts.lists(it));
         is_client(self)
             && is_client(other)

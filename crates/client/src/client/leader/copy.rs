@@ -1,7 +1,7 @@
 //! Keeps a client that has its addresses from a copy of a data directory away from the original's cluster.
 //!
-//! A copy has the same ids and members. It shows only in that its member answers while no node runs in it. The directory of a
-//! member that is down therefore always passes.
+//! A copy has the same ids and members. Its only sign is that its member answers although no node runs in the directory. The
+//! directory of a member that is down therefore always passes.
 
 use std::time::Instant;
 
@@ -41,11 +41,12 @@ pub(super) fn refuse(expected: &Expected, dialer: &Dialer, leader: &Found, deadl
         true => Some(leader.address.clone()),
         false => ask(&places)?.reports.into_iter().find(is_member).map(|it| it.address),
     };
-    // The lock comes last, because it could make a start fail. It is missing in a directory that has moved with its running node.
+    // Try the lock only now, because holding it could make a start fail. The attempt also fails if the directory has moved together
+    // with its running node.
     let Some((address, _lock)) = address.and_then(|it| Some((it, flock::share(lock)?))) else {
         return Ok(());
     };
-    // The member may have stopped in this very directory since its answer. It cannot start there now.
+    // Ask again, because the member may have run in this very directory and stopped since. The lock now prevents a new start.
     let again = ask(std::slice::from_ref(&address))?;
     if !again.reports.iter().any(is_member) && again.silent.iter().all(|(_, why)| why.kind() != Kind::Timeout) {
         return Ok(());

@@ -1,6 +1,7 @@
 //! Keeps the old versions that connections have asked for, without the versions between them.
 //!
-//! The step of such a version absorbs the later steps that nobody reads. A page then costs it once, however often that changes.
+//! The step of such a version absorbs the later steps that nobody reads. The version then pays for each page only once, however
+//! often that page changes.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -123,7 +124,7 @@ impl Record {
         Some((step, merged))
     }
 
-    /// Call it when the merged step at this position, if there is one, has got another predecessor.
+    /// Recomputes `resident` for the merged step at this position, if there is one. Call it when that step's predecessor changes.
     fn count_resident(&mut self, at: usize) {
         let since = at.checked_sub(1).map_or(0, |earlier| self.indexes_of(earlier).end);
         if let Some(merged) = self.merged.get_mut(at) {

@@ -34,7 +34,8 @@ pub(super) enum Feed {
 #[derive(Default)]
 pub(super) struct Feeds {
     feed: Mutex<Feed>,
-    /// The databases that have a thread of `follow`, each with whether a caller has come since that thread has last looked.
+    /// The databases for which `follow` has started a thread. The value is true if a caller has come since that thread's last
+    /// check.
     followed: Mutex<HashMap<String, bool>>,
     /// The open feed of each database, by name. A polled one reports a change at first, so all callers share it.
     open: Mutex<HashMap<String, ChangeFeed>>,
@@ -117,7 +118,7 @@ impl ReadIndex {
     }
 
     fn follow_while_wanted(&self, name: &str) {
-        // A feed whose questions wait, which `confirmed_version` could not share.
+        // This thread takes a pushed feed for itself, because its questions wait, and would block `confirmed_version`.
         let mut own = None;
         loop {
             let is_wanted = self.replica.wait_for_waiter(name, Instant::now() + limits::READS_IDLE);

@@ -16,11 +16,11 @@ use crate::wire::{Changes, Params, Request, Response, Value};
 pub enum Touched {
     /// In ascending order. Page 1 is left out if only its size, its free list or its counters have changed.
     Pages(Vec<u32>),
-    /// They are not known.
+    /// Any page may have changed.
     All,
 }
 
-/// It must not be used after an error.
+/// Reports the changes of one database. It must not be used after an error.
 pub struct ChangeFeed {
     conn: Conn,
     source: Source,
@@ -32,7 +32,7 @@ enum Source {
     Polled(Option<i64>),
 }
 
-/// The question, and what the leader has last answered.
+/// The arguments of CHANGES, and what the leader has last answered to it.
 #[derive(Default)]
 struct Pushed {
     database: String,
@@ -47,7 +47,7 @@ struct Pushed {
 }
 
 impl ChangeFeed {
-    /// How long the leader keeps a question without news. The client then checks that it still leads.
+    /// How long the leader delays its answer if nothing changes. The client then checks that this node still leads.
     pub const WAIT: Duration = Duration::from_secs(1);
     /// The time limit for a question, including that wait or the search for the leader.
     pub const QUESTION: Duration = Duration::from_secs(3);
@@ -144,7 +144,7 @@ impl Pushed {
     }
 }
 
-/// A leader that is cut off would report no change for ever. It answers INDEX only with a majority.
+/// Sends INDEX, which a leader answers only with a majority. A leader that is cut off would otherwise report "no change" for ever.
 fn prove_leadership(conn: &mut Conn, deadline: Instant) -> Result<()> {
     let request = Request::Index {
         member: 0,
