@@ -47,7 +47,8 @@ impl<'a> Dependents<'a> {
         }
     }
 
-    /// Returns the tables that no longer have a row as it referred to a returning parent in `past`, and so on for their children.
+    /// Returns the tables in which a row that referred to a returning parent in `past` is gone or has changed. The children of such
+    /// rows count too.
     pub(crate) fn find(mut self, past: &Database<'_>) -> Result<Vec<String>> {
         let (pairs, mut found) = (TablePair::all(&past.schema, self.schema), Vec::new());
         // Each round uses up the keys of one reference, and a table adds keys only when it is found.
@@ -154,7 +155,8 @@ impl<'a> Past<'a> {
     }
 }
 
-/// Fails if there are such tables. `option` is the one that names a table, and does not help for the tables in `updated`.
+/// Fails unless `tables`, the result of `find`, is empty. `option` is the command's option that names a table, and does not help
+/// for the tables in `updated`.
 pub(crate) fn refuse(mut tables: Vec<String>, option: &str, updated: &[String]) -> Result<()> {
     tables.sort();
     tables.dedup();

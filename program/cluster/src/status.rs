@@ -96,7 +96,7 @@ pub fn status(options: Status, local: &[Finding]) -> Result<i32> {
 
 fn exit_code(Report { survey, verdict }: &Report, check: bool) -> i32 {
     if survey.leader.is_none() {
-        // Waiting does not help against a refusal.
+        // Exit with 1 after a refusal, because 3 would tell a script that waiting helps.
         return if survey.members.iter().any(|it| it.refuses) {
             1
         } else {

@@ -315,7 +315,8 @@ fn ask_all(members: &mut [Member], addresses: &str) {
     });
 }
 
-/// Tells the members that refuse this client from those that are down. Only a search for the leader makes that difference.
+/// Tells the members that refuse this client from those that are down. It searches for the leader at each, because only that
+/// search's error shows the difference.
 fn find_refusals(members: &mut [Member]) {
     thread::scope(|scope| {
         for member in members.iter_mut().filter(|it| !it.reachable) {

@@ -233,7 +233,7 @@ fn failing_start(member: &Member) -> Option<Finding> {
 pub(super) fn way_back(survey: &Survey) -> Option<String> {
     let answering = survey.members.iter().chain(&survey.outsiders).filter(|it| it.reachable);
     let (empty, kept): (Vec<_>, Vec<_>) = answering.partition(|it| it.last_index() == Some(0));
-    // The nodes that answer then are another project's.
+    // If the wrong cluster answers, these nodes belong to another project, and their state says nothing about ours.
     let is_stranger = survey
         .problem
         .as_ref()

@@ -27,7 +27,8 @@ pub(super) fn check_unused(directory: &Path) -> Result<()> {
 
 /// Starts the node with `start`, which calls its argument once the node runs. A start that fails before that leaves no record.
 pub(super) fn around<T>(directory: &Path, start: impl FnOnce(&dyn Fn()) -> Result<T>) -> Result<T> {
-    // A new node takes the directory's lock only after it has waited for its hosts, or for its backup.
+    // Write a new node's record before the start. It takes the directory's lock only after it has waited for its hosts or its
+    // backup, and an application could take the node meanwhile.
     let is_provisional = Cell::new(!directory.join("info.yaml").exists() && !is_owned_by_service(directory));
     if is_provisional.get() {
         write(directory);
@@ -56,7 +57,7 @@ fn note_place(directory: &Path) -> io::Result<()> {
         TEXT.to_owned() + &place_line(directory)?,
     );
     let mut file = File::options().read(true).write(true).open(&path)?;
-    // The directory's owner must not direct root to another file.
+    // Refuse a symbolic link, with which the directory's owner could make root overwrite another file.
     let (opened, named) = (file.metadata()?, path.symlink_metadata()?);
     if !named.is_file() || (opened.dev(), opened.ino()) != (named.dev(), named.ino()) {
         return Err(io::Error::other("it is not a regular file"));
@@ -80,7 +81,7 @@ fn create(directory: &Path) -> io::Result<()> {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => return Ok(()),
         created => created?,
     };
-    // The name alone keeps applications from starting the node.
+    // Ignore a failed write, because even an empty file keeps applications from starting the node.
     let _ = file.write_all(TEXT.as_bytes());
     file.sync_all()?;
     File::open(directory)?.sync_all()?;

@@ -1,4 +1,5 @@
-//! Makes a lone node refuse writes that nothing would keep: its data directory will not last, and its store takes nothing.
+//! A lone node with a volatile data directory keeps its writes only in its backup. This file makes it refuse writes while that
+//! backup keeps failing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +29,7 @@ pub fn limit(job: &Arc<Job>, node: &Arc<Node>, directory: &str, chosen: Option<D
         }
         return Ok(None);
     }
-    // Every client sees the reason, and a store's name may reveal an account.
+    // Leave the store's name out, because every client sees this text, and the name may reveal an account.
     let reason = format!(
         "the node refuses writes, because its backup has failed to store some for {}, and its data directory is on {VOLATILE}. \
          What to do: keep the node running, and repair the store as its log says. --backup-max-lag changes the limit",
@@ -58,7 +59,7 @@ pub fn limit(job: &Arc<Job>, node: &Arc<Node>, directory: &str, chosen: Option<D
 fn exceeds(job: &Job, oldest: &mut Option<(Moment, u64)>, most: Duration) -> Result<bool> {
     let metrics = &job.metrics;
     oldest.take_if(|(seen, index)| metrics.index() >= *index || metrics.age() < seen.elapsed());
-    // A copy that only takes long is no reason, however large the database is.
+    // Only a failure counts. A copy of a large database may rightly take longer than the limit.
     if !metrics.has_failed() && !metrics.has_conflict() {
         return Ok(false);
     }

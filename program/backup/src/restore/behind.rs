@@ -42,7 +42,7 @@ pub(crate) enum Behind {
     Recovered,
     /// Those of a cluster that began with the node's data.
     Replaced,
-    /// Any of these at an earlier look, and now the store fails or is empty.
+    /// An earlier comparison has found later writes, and now the store fails or is empty.
     Unconfirmed,
 }
 
@@ -93,7 +93,7 @@ pub fn hold(job: &Arc<Job>, directory: &str, address: &str, patience: Duration, 
         })
         .unwrap_or(found);
     }
-    // A mark that remains only makes the next start heed the notes.
+    // Ignore a failure: a mark that remains only makes the next start check the store's notes.
     let _ = fs::remove_file(&mark);
     Ok(())
 }
@@ -145,7 +145,7 @@ pub(crate) fn find(job: &Job, was_behind: bool) -> Result<Option<Behind>> {
         .is_some_and(|(_, length)| lost.iter().any(|it| it.exceeds(*length)));
     if !was_behind && !is_short {
         for history in &lost {
-            // If the store forbids deletions, only the check is misled.
+            // Ignore a failure. If the store forbids deletions, the outdated note misleads only `backup check`.
             let _ = store.delete(&Note::Ahead(history.id).path(&history.database));
         }
         return Ok(None);

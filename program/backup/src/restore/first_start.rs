@@ -89,8 +89,8 @@ pub fn require_all(store: &dyn Store, plan: &Plan) -> Result<()> {
     let mut needed = Vec::new();
     for name in lost(store, |name| !found.contains(name) && !may_be_purged(name))? {
         match plan.time.filter(|_| !has_path(&name)) {
-            // The plan would leave it out even if the store had its backups. Histories of v1 leave no notes, so one of them
-            // may have preceded the first of v2.
+            // Accept the loss of a database that is younger than `time`, because the plan would leave it out anyway. Histories of
+            // v1 leave no notes, so one of them may have preceded the first of v2.
             Some(time)
                 if Notes::load(store, &name)?.began_after(time) && databases_in(store, "", Format::V1)?.is_empty() =>
             {

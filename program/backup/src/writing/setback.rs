@@ -12,7 +12,7 @@ use crate::moment::Moment;
 use crate::ownership::owners::Owners;
 use crate::store::Store;
 
-/// The cluster's newest history of a database. No backup has found that the cluster has lost its end.
+/// The cluster's newest history of a database, unless a backup has already marked it as `Kept` after a setback.
 pub struct Latest {
     pub database: String,
     pub id: HistoryId,
@@ -57,7 +57,7 @@ pub fn latest(store: &dyn Store, owners: &Owners, cluster: ClusterId) -> Result<
 pub fn settle(store: &dyn Store, owners: &Owners, cluster: ClusterId) -> Result<()> {
     for lost in latest(store, owners, cluster)?.iter().filter(|it| it.is_noted) {
         Note::Kept(lost.id).write(store, &lost.database)?;
-        // A store may forbid deletions, and the other note prevails.
+        // Ignore a failure, because a store may forbid deletions. The note `Kept` overrides this one.
         let _ = store.delete(&Note::Ahead(lost.id).path(&lost.database));
     }
     Ok(())

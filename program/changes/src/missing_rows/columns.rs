@@ -33,7 +33,8 @@ impl Rename {
         }
     }
 
-    /// Without a table's name it means only a column that is gone, because other tables may have a column of that name.
+    /// Returns true if the option is about `column`. Without a table's name it matches only a column that is gone, because other
+    /// tables may have a column of that name.
     fn means(&self, column: &str, new: &Table) -> bool {
         let is = |name: &str| self.old.eq_ignore_ascii_case(&readable(name));
         is(&format!("{}.{column}", new.name)) || (is(column) && new.column(column).is_none())

@@ -11,7 +11,8 @@ use crate::dependents::{self, Dependents};
 use crate::references::Reference;
 use crate::triggers::{contains, fired_on, written_on};
 
-/// A table that differs from the backup, and to which the triggers for INSERT write. Only their result shows if that repairs it.
+/// A table that differs from the backup, and to which the triggers for INSERT write. Only the copy itself shows whether those
+/// triggers repair it.
 pub(super) struct Refilled {
     /// The name that the user knows; for an inner table, that of the virtual one.
     name: String,
@@ -41,7 +42,7 @@ impl RowCopy<'_> {
                 continue;
             }
             let is_refilled = contains(&on_insert, name);
-            // The other inner tables are an index, which has other bytes after it was filled again.
+            // Compare only a search table's content. Its other inner tables hold the index, whose bytes differ after a refill.
             if is_refilled && old.owner.is_some() && !old.name.eq_ignore_ascii_case(&format!("{name}_content")) {
                 continue;
             }

@@ -78,7 +78,8 @@ pub(super) fn leader_of_others(found: &Directory) -> Result<Option<String>> {
         return Ok(None);
     }
     let others = connect::list::with_addresses(&connect::prepare(&found.path, &Connect::default())?, &addresses);
-    // The refusal of a copy must not pass for a lost majority. The move itself refuses a member that still runs.
+    // Accept a copied directory here, because its refusal would look like a lost majority. The move itself refuses a member that
+    // still runs.
     let others = connect::list::accepting_copy(&others);
     Ok(connect::client(&others, LEADER_MS)?.leader().ok())
 }

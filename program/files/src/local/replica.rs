@@ -71,7 +71,8 @@ pub(crate) struct Replica {
     pub(crate) unseen_volume: Option<PathBuf>,
     /// The mount points in the folder at the last look.
     volumes: BTreeSet<PathBuf>,
-    /// The stored paths that a volume has hidden or taken along. They are missing, but nobody has deleted them.
+    /// The stored paths that the mount of a volume has hidden, or that its unmount has removed. They are missing, but nobody has
+    /// deleted them.
     pub(crate) displaced: BTreeSet<PathBuf>,
     /// When this process began to change the folder, in nanoseconds since 1970.
     pub(crate) started: i64,

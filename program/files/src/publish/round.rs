@@ -107,8 +107,8 @@ impl<'a> Round<'a> {
         Ok(())
     }
 
-    /// Withdraws the deletions of paths that a volume has hidden or taken along, unless their directory goes too. Call it after
-    /// `drain`, which notices such a volume.
+    /// Withdraws the deletions of paths that a volume's mount or unmount has made vanish, unless their directory goes too. Call it
+    /// after `drain`, which notices such a volume.
     fn spare_displaced(&mut self) {
         let missing = self.staged.iter().filter(|it| it.1.is_none()).map(|it| it.0);
         let displaced = Vec::from_iter(missing.filter(|it| self.replica.displaced.contains(*it)).cloned());

@@ -295,7 +295,7 @@ fn create_folders(options: &Run) -> Result<Rule> {
     if !directory.starts_with(root) {
         options.node.check_parent(&directory)?;
     }
-    // An existing node founds nothing, and fills the folder again.
+    // Only a new node needs this check. An existing one founds no cluster, and fills the folder again.
     if !directory.join("info.yaml").exists() {
         options.node.check_parent(root)?;
     }

@@ -84,7 +84,7 @@ pub(crate) struct Restore {
 }
 
 impl Restore {
-    /// Its sessions pass a node that holds its clients because it is behind its store.
+    /// Returns a connection that a node admits even while it holds its clients because it is behind its store.
     fn connection(&self) -> Result<Connection> {
         let mut connection = connect::connection(&self.first, &self.connect, 600)?;
         connection.addresses += ",purpose=restore";

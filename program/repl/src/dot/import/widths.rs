@@ -4,7 +4,7 @@ use super::dialect::Survey;
 use super::header::Layout;
 use super::records::Record;
 
-/// What the file's first lines allow. No limit is below the number of columns.
+/// The numbers of fields that the file's first lines allow in a row. No limit is below the number of columns.
 pub(super) struct Widths {
     columns: usize,
     /// The header has no name beyond this field.
@@ -25,7 +25,7 @@ impl Widths {
         let widths: Vec<usize> = rows.map(|row| row.fields.len()).collect();
         let full = widths.iter().copied().filter(|width| *width >= columns).min();
         let of_header = header.map(|header| header.fields.len());
-        // One row cannot show that its program ends all rows with a separator, although it does not end the header so.
+        // Some programs end each row with a separator, but not the header. Assume that only if at least two rows show it.
         let narrowest = widths
             .iter()
             .copied()
