@@ -31,7 +31,7 @@ type poolKeys struct {
 	onAt, offAt atomic.Int64
 }
 
-// noteForeignKeys is called after a text that sets them has run outside a transaction.
+// noteForeignKeys records a PRAGMA foreign_keys that has run outside a transaction.
 func (c *conn) noteForeignKeys() {
 	keys := &c.connector.keys
 	if at := keys.switches.Add(1); c.hasForeignKeysOff() {

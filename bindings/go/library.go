@@ -38,7 +38,8 @@ static dqlitepy_completion open_session(const char *uri) {
 
 typedef struct { dqlitepy_completion done; char *cluster; } reply;
 
-// The used cluster comes with the answer, because a session on a node never has one, and would pay a second call each time.
+// Fetches the used cluster in the same call of cgo. A session on a node never has one, and would otherwise pay for a second call
+// each time.
 static reply send_request(dqlitepy_handle session, uint64_t number, int how, const char *request, uint64_t size, _Bool asks) {
 	reply it = { 0 };
 	it.done.code = dqlitepy_session_request(session, number, how, request, size, &it.done);
@@ -177,7 +178,8 @@ type session struct {
 	left *leftRead
 }
 
-// A leftRead has lost its caller. It runs to its end, because an interruption would end its transaction too.
+// A leftRead is a read in a transaction whose caller's context has ended. It runs to its end, because an interruption would end its
+// transaction too.
 type leftRead struct {
 	ended chan C.dqlitepy_completion
 	// The rows that it continues, or 0.
@@ -247,6 +249,7 @@ func (s *session) sendOrLeave(ctx context.Context, how action, request []byte, m
 	})
 }
 
+// takeCluster binds the session to the cluster that its pool has used, if there is one.
 func (s *session) takeCluster() error {
 	if s.cluster == nil || s.cluster.id.Load() == nil {
 		return nil

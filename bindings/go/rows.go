@@ -17,7 +17,7 @@ type rows struct {
 	// 0 if the first answer had all rows.
 	handle  rowsHandle
 	hasMore bool
-	// Whether the statement is a SELECT that outlasts its context, or a write that commits by itself.
+	// mayLeave: the statement is a SELECT that may outlast its context. commits: it is a write that commits by itself.
 	mayLeave, commits bool
 	answer            answer
 	// head.rows counts the unread rows of the answer.

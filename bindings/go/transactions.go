@@ -40,7 +40,7 @@ func attempt(ctx context.Context, held *sql.Conn, work func(*sql.Tx) error) erro
 	}
 	defer tx.Rollback()
 	if err := work(tx); err != nil {
-		// The error may rest on a commit that is lost, so errors.Is must not find it.
+		// work may have failed on data from a commit that is lost. Report that loss, and hide work's error from errors.Is.
 		if lost := tx.Rollback(); errors.Is(lost, ErrTransactionLost) {
 			return fmt.Errorf("%w (after: %v)", lost, err)
 		}

@@ -18,7 +18,7 @@ int dqlitepy_session_exec_batch(dqlitepy_handle, const char *, const dqlitepy_va
 FEWEST_ROWS = 8
 """Fewer rows are faster one by one."""
 MOST_ROWS = 5000
-"""Of one batch. This bounds the memory, the time under the write lock, and the work that an error repeats."""
+"""The most rows of one batch. This bounds the memory, the time under the write lock, and the work that an error repeats."""
 _MOST_BYTES = 32 << 20
 
 # From dqlitepy.h.
@@ -26,7 +26,8 @@ _INTEGER, _TEXT, _BLOB, _NULL = 1, 3, 4, 5
 _NONE = type(None)
 _TYPES = {int: _INTEGER, bool: _INTEGER, str: _TEXT, bytes: _BLOB, _NONE: _NULL}
 _PLAIN_TYPES = {*_TYPES, float}
-# After ORDER BY and GROUP BY a literal names a column. The functions would see a failed batch.
+# These words prevent a batch. After ORDER BY and GROUP BY a literal names a column, and the functions would show traces of a
+# failed batch.
 _DISTURBING = frozenset(("BY", "LAST_INSERT_ROWID", "CHANGES", "TOTAL_CHANGES"))
 # A parameter after these words is an operand, or else a syntax error.
 _BEFORE_VALUE = frozenset(("(", ",", "=", "<", ">", "+", "*", "/", "|", "IS", "LIKE", "BETWEEN", "AND", "OR"))

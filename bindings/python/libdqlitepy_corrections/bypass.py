@@ -1,4 +1,4 @@
-"""Notices where a thread's other writes pass by a connection's transaction. In uncorrected dqlitepy they would join it."""
+"""Detects a thread's writes outside its connection's open transaction. In uncorrected dqlitepy they would be part of it."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class Bypass:
             self._read_at = self._read_at or self._state.now()
 
     def note_lock(self) -> None:
-        """Call it once the transaction has the write lock, so that nothing can pass by."""
+        """Call it once the transaction has the write lock, so that no other write can commit before it."""
         self._is_current = True
 
     def follow(self, sql: Sql) -> int:

@@ -14,7 +14,7 @@ _DEFERRED = " UNION ".join(f"SELECT 1 FROM {it}.sqlite_master WHERE sql LIKE '%d
 
 
 def suits(operation: str, rows: object) -> bool:
-    """Other iterables than lists and tuples may run code between the rows, which could see or change them."""
+    """Returns true if `rows` can run in batches. Iterables other than lists and tuples may run code between the rows."""
     if (type(rows) is not list and type(rows) is not tuple) or len(rows) < FEWEST_ROWS:
         return False
     return type(operation) is str and takes_values(operation)
@@ -23,7 +23,7 @@ def suits(operation: str, rows: object) -> bool:
 def run(cursor: Any, operation: str, rows: Sequence[Any]) -> Iterator[tuple[int | None, int]]:
     """Yields the last rowid and the number of changed rows of each step.
 
-    The first row runs alone, and so meets each mistake and wait of a single statement. The last one does too, for changes().
+    The first row runs alone, so that it fails or waits like a single statement. The last one does too, to set changes().
     """
     connection = cursor.connection
 

@@ -76,7 +76,7 @@ class State:
         self.database: str | None = None
         self.transactions: dict[str | None, Begun] = {}
         self.replay_limit = 0 if os.environ.get("DQLITEPY_REPLAY", "").strip() else _REPLAY_LIMIT
-        """Replay lets a transaction that has read write after another session's commit. 0 leaves it to the variable."""
+        """With replay, a transaction that has read can still write after another's commit. With 0, DQLITEPY_REPLAY decides."""
         self.changed: set[str | None] = set()
         """The databases in which that transaction has changes."""
         self.rolled_back: set[tuple[int, str | None]] = set()
@@ -230,7 +230,7 @@ class NodeTransaction:
             return self._names(sql) if parse(sql).only_reads else [], []
 
     def _check_batch(self, code: int) -> None:
-        """The first row has run alone, so the state already has this transaction's changes. But an error may end it."""
+        """Raises for a failed batch, after checking whether its error has ended the transaction."""
         try:
             self._state.check(self._node, code, "dqlitepy_node_exec")
         finally:
@@ -456,7 +456,7 @@ def _note(state: State, *, is_inside: bool, is_committed: bool = False) -> None:
     if is_inside:
         state.transactions.setdefault(state.database, Begun(state.starts))
     elif begun := state.transactions.get(state.database):
-        # This comes first, because the owner's connections look without the node's lock.
+        # Record the undo before the removal, because the owner's connections read both without the node's lock.
         if not is_committed and state.turns.holder(state.database):
             state.undone.difference_update([it for it in state.undone.copy() if not it[0].is_alive()])
             state.undone.add((begun.thread, state.database))

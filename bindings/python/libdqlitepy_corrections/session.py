@@ -162,7 +162,7 @@ class Session:
         # A new handle lacks the value of changes(), so sessions that have written come last.
         for unless in (_STATE_COUNTERS, 0):
             for session in idle:
-                # Several go at once, so that not each new session has to search.
+                # Close a quarter at once, so that the next new sessions need no search.
                 if session._park(unless | _STATE_TRANSACTION | _STATE_TEMPORARY) and len(_open) <= most * 3 // 4:
                     return
             if len(_open) < most:

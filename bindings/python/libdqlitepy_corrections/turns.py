@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 
 T = TypeVar("T")
 
-# Nothing signals the end of a thread.
+# A waiter polls at this interval, because nothing signals the end of the thread that holds the transaction.
 _LOOK_AGAIN_S = 0.05
 
 

@@ -94,7 +94,7 @@ class Queue:
         return await self._wait(loop, self._token, pending, unwanted, runs_on)
 
     def query(self, statement: int, rows: Handle | None, with_types: int) -> _steps.FirstRows | Awaitable[Result]:
-        """Submits a query, and returns what to await right away. With `rows`, an answer at once is read as by `_steps.read`."""
+        """Submits a query. Returns its first rows if `rows` is given and the library answers at once, and else an awaitable."""
         if not self._handle or self._loop:
             self._check_loop()
         token = self._token = self._token + 1

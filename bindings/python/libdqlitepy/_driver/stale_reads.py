@@ -1,4 +1,4 @@
-"""What autocommit=False remembers of the reads that sqlite3 would have inside the transaction."""
+"""With autocommit=False, records the reads before a transaction begins. sqlite3 would have run them inside it."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def reads_table(sql: str) -> bool:
 
 
 def is_reading_pragma(sql: str) -> bool:
-    """A migration decides by such a value what it changes."""
+    """Such a PRAGMA counts as a read, because a migration decides by its value what to change."""
     return bool(re.match(_READING_PRAGMA, sql))
 
 

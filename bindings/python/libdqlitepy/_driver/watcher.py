@@ -96,7 +96,7 @@ class BaseWatcher:
         return self._rows.copy() if rows is None and self._rows is not None else rows
 
     def _patience(self) -> float | None:
-        """Returns how long the iterator waits. The first rows have none to stand in for them."""
+        """Returns how long the iterator waits. The first wait has no limit, because there are no rows to repeat yet."""
         return None if self._rows is None else self._timeout
 
 

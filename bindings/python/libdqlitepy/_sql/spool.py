@@ -48,7 +48,7 @@ class Spool:
     def _open_file(self) -> None:
         """Leaves the rows in memory if no folder is writable, or if imports fail, as in a chroot or at the exit."""
         self._room = _MEMORY_BYTES
-        # tempfile would use the system's folder instead, although the chosen one may be encrypted.
+        # Stay in memory if TMPDIR is not writable. tempfile would use the system's folder, which may not be encrypted.
         if (chosen := os.environ.get("TMPDIR")) and not os.access(f"{chosen}/.", os.W_OK | os.X_OK):
             return
         with suppress(OSError, ImportError):
