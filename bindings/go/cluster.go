@@ -193,7 +193,7 @@ func askClient(ctx context.Context, db *sql.DB, call func(client C.dqlitepy_hand
 	})
 }
 
-// within returns when the context ends, and leaves it to its caller to end the call.
+// within runs call in a goroutine, and returns early if the context ends. Its caller must then end the call.
 func within[T any](ctx context.Context, call func() (T, error)) (none T, err error) {
 	var value T
 	ended := make(chan error, 1)
@@ -210,7 +210,8 @@ func within[T any](ctx context.Context, call func() (T, error)) (none T, err err
 	}
 }
 
-// check keeps the goroutine on its thread, to which the library's last error belongs.
+// check runs call and converts its code to an error. It locks the goroutine to its thread, because the library's last error is per
+// thread.
 func check(call func() C.int) error {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()

@@ -78,7 +78,7 @@ func (c *conn) run(ctx context.Context, how action, query string, args []driver.
 	}
 	for {
 		bytes, rest, err := c.sendAlone(ctx, how, request)
-		// The earlier statements of a script are committed.
+		// Never repeat a script, because its earlier statements are committed.
 		if err == nil || !isSingle(query) || !waitsLonger(ctx, err) {
 			return bytes, rest, err
 		}

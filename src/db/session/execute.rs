@@ -74,7 +74,8 @@ impl Session {
             failed => self.run_after(failed, statement, call, began, deadline),
         };
         local_reads::note_time(self, statement, began);
-        // The caller now knows of a loss. But drivers hide the errors of unread rows, and of ROLLBACK TO after an exception.
+        // Forget the base, because this call has told the caller of any loss. That does not hold for further rows and for ROLLBACK
+        // TO, whose errors drivers may hide.
         if !call.continues() && !matches!(statement.kind, Sql::RollbackTo(_)) {
             self.leader.unconfirmed_base = None;
         }

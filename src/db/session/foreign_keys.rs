@@ -21,7 +21,7 @@ pub(crate) enum ForeignKeyMode {
     KeepRows,
     /// All statements.
     Off,
-    /// All statements of a transaction, whose commit makes up for that. Outside one, as under `KeepRows`.
+    /// All statements of a transaction; its commit then checks for new orphans. Outside a transaction, as under `KeepRows`.
     AtCommit { is_strict: bool },
     /// As under `Default`, but no PRAGMA suspends foreign keys. It suits sessions that share their setting.
     Fixed,
@@ -50,7 +50,8 @@ pub(crate) struct Suspension {
     pub(super) check: Option<Check>,
 }
 
-/// A trigger can raise the same text after it has changed rows, but not with this code.
+/// Returns true for SQLite's "foreign key mismatch". It checks the code too, because a trigger can raise the same text after it has
+/// changed rows.
 pub(super) fn is_mismatch(error: &Error) -> bool {
     error.sqlite_code() == code::ERROR as i32 && error.message().starts_with("foreign key mismatch")
 }

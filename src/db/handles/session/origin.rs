@@ -22,7 +22,7 @@ pub(in crate::db::handles) struct Origin {
 }
 
 impl SharedSession {
-    /// Waits for no call.
+    /// Does not wait for a running call of the session.
     pub(in crate::db::handles) fn origin(&self) -> Result<Origin> {
         self.check_open()?;
         Ok(Origin {
@@ -41,7 +41,7 @@ impl SharedSession {
         self.timeout.get()
     }
 
-    /// Waits for no call.
+    /// Does not wait for a running call of the session.
     pub(in crate::db::handles) fn restriction(&self) -> Restriction {
         self.template.lock().restriction
     }

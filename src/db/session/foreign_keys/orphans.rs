@@ -47,7 +47,7 @@ struct Table {
 
 /// The rows in which one foreign key has the same value.
 struct Orphans {
-    /// A hash, because a mistake can leave millions of them.
+    /// The value's hash. The value itself is not kept, because a mistake can leave millions of orphans.
     value: u64,
     key: usize,
     count: u64,
@@ -95,7 +95,8 @@ impl Session {
 }
 
 impl Faults {
-    /// A key to a missing column cannot be checked. In the old state its values count as orphans, so that it may be corrected.
+    /// Finds the faults in the state that `on` sees. A key to a missing column cannot be checked. In the old state (`is_old`) all
+    /// its values count as orphans, so that a migration may correct that key.
     fn find(on: &mut Connection, is_old: bool, deadline: Instant) -> Attempt<Self> {
         let mut faults = Self::default();
         on.each_row(TABLES, deadline, |[name, keys, missing]| {
@@ -121,7 +122,7 @@ impl Faults {
         if !self.tables.values().any(|it| it.is_child) || add_suspects(on, "", &mut suspects, deadline)? {
             return Ok(suspects);
         }
-        // One mismatch fails the check of all tables.
+        // Check each table on its own, because one mismatch fails the check of all tables.
         suspects.clear();
         for table in self.tables.values_mut().filter(|it| it.is_child) {
             let arguments = format!("({}, 'main')", quoted_text(&table.name));
@@ -187,7 +188,8 @@ fn add_suspects(on: &mut Connection, arguments: &str, suspects: &mut Vec<String>
     }
 }
 
-/// Finds what foreign_key_check does, but needs no unique columns. The parent's affinity and collation decide.
+/// Returns a query for the rows that foreign_key_check would report. Unlike that PRAGMA, it needs no unique parent columns. The
+/// parent's affinity and collation decide.
 fn orphans_query(child: &str, ours: &[String], parent: &str, theirs: Option<&[String]>) -> String {
     let each = |columns: &[String], table: &str, between: &str, form: fn(String) -> String| {
         let all = columns.iter().map(|it| format!("{table}.{}", quoted_identifier(it)));
