@@ -11,7 +11,10 @@ pub(crate) fn request(data: &[u8]) {
     assert!(all.iter().flat_map(written).eq(data.iter().copied()));
     for entry in &all {
         let is_only = statements(entry.sql).count() == 1;
-        let (mut supply, mut taken) = (Supply::new(&entry.values).unwrap(), 0);
+        let Ok(mut supply) = Supply::new(&entry.values) else {
+            return;
+        };
+        let mut taken = 0;
         for statement in statements(entry.sql) {
             let _ = check_shared(&statement, is_only, true);
             let Ok(values) = supply.take(&statement, is_only) else {
