@@ -229,8 +229,6 @@ unsafe extern "C" {
     pub(crate) fn dqlitepy_lease_release(lease: u64) -> c_int;
     pub(crate) fn dqlitepy_lease_close(lease: u64) -> c_int;
     pub(crate) fn dqlitepy_session_set_lease(session: u64, lease: u64) -> c_int;
-    pub(crate) fn dqlitepy_queue_lease_acquire(queue: u64, token: u64, lease: u64) -> c_int;
-    pub(crate) fn dqlitepy_queue_lease_release(queue: u64, token: u64, lease: u64) -> c_int;
     pub(crate) fn dqlitepy_watcher_open(session: u64, sql: *const c_char, sql_size: i64, values: *const RawValue, count: u64, watcher_out: *mut u64) -> c_int;
     pub(crate) fn dqlitepy_watcher_next(watcher: u64, wait_ms: u32, rows_out: *mut u64) -> c_int;
     pub(crate) fn dqlitepy_watcher_take(watcher: u64, rows_out: *mut u64) -> c_int;
@@ -266,7 +264,6 @@ unsafe extern "C" {
     pub(crate) fn dqlitepy_rows_next_result(rows: u64, next_out: *mut u64) -> c_int;
     pub(crate) fn dqlitepy_queue_rows_more(queue: u64, token: u64, rows: u64) -> c_int;
     pub(crate) fn dqlitepy_queue_rows_close(queue: u64, token: u64, rows: u64) -> c_int;
-    pub(crate) fn dqlitepy_queue_rows_answer(queue: u64, token: u64, rows: u64) -> c_int;
     pub(crate) fn dqlitepy_generate_node_id(address: *const c_char) -> u64;
     pub(crate) fn dqlitepy_version_number() -> c_int;
     pub(crate) fn dqlitepy_version_string() -> *mut c_char;
@@ -293,7 +290,6 @@ unsafe extern "C" {
     pub(crate) fn dqlitepy_node_interrupt(handle: u64) -> c_int;
     pub(crate) fn dqlitepy_node_state(handle: u64, json_out: *mut *mut c_char) -> c_int;
     pub(crate) fn dqlitepy_node_probe(handle: u64, probe: c_int, leader_out: *mut *mut c_char) -> c_int;
-    pub(crate) fn dqlitepy_queue_node_probe(queue: u64, token: u64, handle: u64, probe: c_int) -> c_int;
     pub(crate) fn dqlitepy_node_set_timeout(handle: u64, msecs: c_uint) -> c_int;
     pub(crate) fn dqlitepy_node_set_start_timeout(handle: u64, msecs: c_uint) -> c_int;
     pub(crate) fn dqlitepy_node_set_stop_timeout(handle: u64, msecs: c_uint) -> c_int;
@@ -311,8 +307,6 @@ unsafe extern "C" {
     pub(crate) fn dqlitepy_client_transfer(handle: u64, id: u64) -> c_int;
     pub(crate) fn dqlitepy_client_describe(handle: u64, address: *const c_char, failure_domain_out: *mut u64, weight_out: *mut u64) -> c_int;
     pub(crate) fn dqlitepy_client_set_weight(handle: u64, address: *const c_char, weight: u64) -> c_int;
-    pub(crate) fn dqlitepy_queue_client_leader(queue: u64, token: u64, handle: u64) -> c_int;
-    pub(crate) fn dqlitepy_queue_client_cluster(queue: u64, token: u64, handle: u64) -> c_int;
     pub(crate) fn dqlitepy_client_status(handle: u64, address: *const c_char, json_out: *mut *mut c_char) -> c_int;
     pub(crate) fn dqlitepy_client_check(handle: u64, address: *const c_char, json_out: *mut *mut c_char) -> c_int;
     pub(crate) fn dqlitepy_client_sessions(handle: u64, json_out: *mut *mut c_char) -> c_int;
@@ -327,14 +321,12 @@ unsafe extern "C" {
     pub(crate) fn dqlitepy_session_load_file(session: u64, path: *const c_char, progress: ProgressCallback, data: *mut c_void) -> c_int;
     pub(crate) fn dqlitepy_session_load_script(session: u64, sql: *const c_char, sql_size: i64, progress: ProgressCallback, data: *mut c_void) -> c_int;
     pub(crate) fn dqlitepy_session_exec_script(session: u64, sql: *const c_char, sql_size: i64, progress: ProgressCallback, data: *mut c_void) -> c_int;
-    pub(crate) fn dqlitepy_queue_session_dump(queue: u64, token: u64, session: u64, path: *const c_char) -> c_int;
     pub(crate) fn dqlitepy_set_log_callback(callback: LogCallback, data: *mut c_void) -> c_int;
     pub(crate) fn dqlitepy_remove_log_callback(wait_ms: c_uint) -> c_int;
     pub(crate) fn dqlitepy_print_warnings(is_reserved: c_int) -> c_int;
     pub(crate) fn dqlitepy_metrics(format: c_int, text_out: *mut *mut c_char) -> c_int;
     pub(crate) fn dqlitepy_node_metrics(handle: u64, format: c_int, text_out: *mut *mut c_char) -> c_int;
     pub(crate) fn dqlitepy_client_metrics(handle: u64, format: c_int, text_out: *mut *mut c_char) -> c_int;
-    pub(crate) fn dqlitepy_queue_node_metrics(queue: u64, token: u64, handle: u64, format: c_int) -> c_int;
     pub(crate) fn dqlitepy_set_tls(certificate: *const c_char, key: *const c_char, pool: *const c_char) -> c_int;
     pub(crate) fn dqlitepy_node_set_tls(handle: u64, certificate: *const c_char, key: *const c_char, pool: *const c_char, clients: *const c_char) -> c_int;
     pub(crate) fn dqlitepy_client_create_tls(addresses_csv: *const c_char, certificate: *const c_char, key: *const c_char, pool: *const c_char, handle_out: *mut u64) -> c_int;

@@ -74,6 +74,15 @@ const NOT_WRAPPED: &[&str] = &[
     "dqlitepy_queue_statement_query_direct",
     "dqlitepy_queue_session_open_uri",
     "dqlitepy_absolute_uri",
+    // For runtimes that cannot block a thread. A Rust program makes the blocking calls on one of its own.
+    "dqlitepy_queue_node_probe",
+    "dqlitepy_queue_node_metrics",
+    "dqlitepy_queue_client_leader",
+    "dqlitepy_queue_client_cluster",
+    "dqlitepy_queue_session_dump",
+    "dqlitepy_queue_lease_acquire",
+    "dqlitepy_queue_lease_release",
+    "dqlitepy_queue_rows_answer",
     // Each call returns its Error, which has the same content.
     "dqlitepy_last_error_code",
     "dqlitepy_handle_last_error",
