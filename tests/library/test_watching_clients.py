@@ -1,4 +1,4 @@
-"""Clients and followers' hosts wait for changes and watch queries, also while a leader of the previous release takes its turns."""
+"""Clients and followers' hosts wait for changes and watch queries, also under a leader of the previous release."""
 
 from contextlib import closing, suppress
 
