@@ -163,8 +163,8 @@ pub(super) fn confirm_base(session: &mut Session, deadline: Instant) -> Result<(
         Err(error) if matches!(error.kind(), Kind::Interrupted | Kind::Shutdown) => Err(error),
         _ => Err(Error::new(
             Kind::TransactionLost,
-            "the transaction is rolled back, but do not rely on what it has read: the leader has failed, and a commit \
-             before it may be lost",
+            "the transaction is rolled back, but do not rely on what it has read: no member has confirmed a commit \
+             before it, which may be lost",
         )),
     }
 }

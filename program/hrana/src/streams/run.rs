@@ -320,8 +320,9 @@ impl Runner<'_> {
         }
         let before = self.session.state()?;
         let outcome = run();
+        // Only a ROLLBACK ends a transaction with LOST. The earlier state would make each further one fail too.
         if let Err(fault) = &outcome
-            && fault.code != "DQLITEPY_UNKNOWN"
+            && !matches!(&*fault.code, "DQLITEPY_UNKNOWN" | LOST)
             && !self.session.in_transaction()
         {
             // Writes before the failed one may have changed last_insert_rowid(). The state of a new transaction has that value.
