@@ -104,6 +104,7 @@ func TestARebuildThatForgetsItsRowsFails(t *testing.T) {
 	const create = "CREATE TABLE parent (id INTEGER PRIMARY KEY)"
 	for _, step := range []string{
 		"CREATE TABLE new (id INTEGER PRIMARY KEY); DROP TABLE parent; ALTER TABLE new RENAME TO parent",
+		"CREATE TABLE new AS SELECT * FROM parent WHERE 0; DROP TABLE parent; ALTER TABLE new RENAME TO parent",
 		`DROP TABLE IF EXISTS main."Parent"; ` + create,
 		"DROP TABLE 'parent' /* all */; " + create,
 		"PRAGMA legacy_alter_table = ON; ALTER TABLE parent RENAME TO old; " + create + "; DROP TABLE old",

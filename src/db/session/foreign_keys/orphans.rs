@@ -57,7 +57,9 @@ impl Session {
     /// Call it before the request that commits. A refusal leaves the transaction open, as a deferred foreign key does.
     #[cold]
     pub(in crate::db::session) fn check_orphans(&mut self, check: Check, deadline: Instant) -> Attempt<()> {
-        let after = Faults::find(&mut self.leader, false, deadline).map_err(|failed| match failed {
+        // A successor that lacks the referenced columns has lost all parents. A migration may still be about to add them.
+        let counts_unchecked = check == Check::DroppedTable;
+        let after = Faults::find(&mut self.leader, counts_unchecked, deadline).map_err(|failed| match failed {
             // A retry would be safe for the query, but the commit cannot run without its connection.
             Failed::Ended(error) if error.kind() == Kind::Retry => Failed::NotRun(error),
             Failed::Refused(error) => Failed::Refused(error.at(CHECKING)),
@@ -95,9 +97,9 @@ impl Session {
 }
 
 impl Faults {
-    /// Finds the faults in the state that `on` sees. A key to a missing column cannot be checked. In the old state (`is_old`) all
-    /// its values count as orphans, so that a migration may correct that key.
-    fn find(on: &mut Connection, is_old: bool, deadline: Instant) -> Attempt<Self> {
+    /// Finds the faults in the state that `on` sees. A key to a missing column cannot be checked. With `counts_unchecked` all
+    /// its values count as orphans. They always do in the old state, so that a migration may correct that key.
+    fn find(on: &mut Connection, counts_unchecked: bool, deadline: Instant) -> Attempt<Self> {
         let mut faults = Self::default();
         on.each_row(TABLES, deadline, |[name, keys, missing]| {
             let table = Table {
@@ -110,7 +112,7 @@ impl Faults {
             Ok(())
         })?;
         for child in faults.find_suspects(on, deadline)? {
-            faults.add_orphans(on, &child, is_old, deadline)?;
+            faults.add_orphans(on, &child, counts_unchecked, deadline)?;
         }
         faults.orphans.sort_unstable_by_key(|it| (it.value, it.key));
         Ok(faults)
@@ -132,7 +134,13 @@ impl Faults {
         Ok(suspects)
     }
 
-    fn add_orphans(&mut self, on: &mut Connection, child: &str, is_old: bool, deadline: Instant) -> Attempt<()> {
+    fn add_orphans(
+        &mut self,
+        on: &mut Connection,
+        child: &str,
+        counts_unchecked: bool,
+        deadline: Instant,
+    ) -> Attempt<()> {
         let sql = format!(
             "SELECT k.id, k.[table], k.[from], p.name, p.name NOT NULL FROM pragma_foreign_key_list({}, 'main') AS k \
              LEFT JOIN pragma_table_xinfo(k.[table], 'main') AS p \
@@ -148,7 +156,7 @@ impl Faults {
         for ((_, parent), columns) in keys {
             let (ours, theirs): (Vec<_>, Vec<_>) = columns.into_iter().unzip();
             let theirs: Option<Vec<_>> = theirs.into_iter().collect();
-            if !is_old && theirs.is_none() && self.has(&parent.to_ascii_lowercase()) {
+            if !counts_unchecked && theirs.is_none() && self.has(&parent.to_ascii_lowercase()) {
                 continue;
             }
             let (key, sql) = (self.keys.len(), orphans_query(child, &ours, &parent, theirs.as_deref()));
