@@ -17,7 +17,7 @@ export interface Migration extends Recorded {
 export interface SkippedMigrations {
   /** Migrations to apply although newer ones are applied, by their files' names without ".sql". Recorded ones do not run again. */
   applySkipped?: readonly string[];
-  /** Migrations to record without running them, because the database has their changes already. They run in an empty one. */
+  /** Migrations to record without running them, because the database has their changes already. They run in a new one. */
   markApplied?: readonly string[];
 }
 
@@ -63,5 +63,6 @@ export function missing(migrations: Migration[], records: Recorded[], isEmpty: b
     );
   }
   // The option stays in the program, which later also creates new databases.
-  return lacking.map((it) => (markApplied.includes(it.name) && !isEmpty ? { ...it, sql: [] } : it));
+  const isNew = isEmpty || (records.length === 0 && !markApplied.includes(migrations[0]?.name));
+  return lacking.map((it) => (markApplied.includes(it.name) && !isNew ? { ...it, sql: [] } : it));
 }

@@ -192,6 +192,13 @@ test("a migration that is marked as applied still runs in an empty database", as
   }
 });
 
+test("a migration that is marked as applied still runs if the first one does", async () => {
+  const client = await fresh();
+  await client.execute("CREATE TABLE sessions (x)");
+  await migrate(drizzle(client), { ...drizzleFolder(["CREATE TABLE a (x)"], ["CREATE TABLE b (x)"]), markApplied: ["m1"] });
+  assert.deepEqual(await column(client, "SELECT name FROM sqlite_master WHERE length(name) = 1"), ["a", "b"]);
+});
+
 test("the PRAGMA foreign_keys lets no DROP TABLE delete children", async () => {
   const db = await fresh({ pragmas: { Foreign_Keys: "on" } });
   await db.batch([...TABLES, ...FILL]);
