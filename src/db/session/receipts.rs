@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::call::Call;
-use super::connection::Base;
 use super::connection::legacy::commit_nothing;
 use super::connection::statements::numbers;
 use super::failure::{Failed, failure, not_applied, rows_are_lost, without_rows};
+use super::saved::Base;
 use super::transaction::Cause;
 use super::{Attempt, Changes, Session};
 use crate::client::{Conn, Member, Role, members};

@@ -8,7 +8,6 @@
 
 use std::time::Duration;
 
-use super::connection::Base;
 use crate::db::sql::{Kind as Sql, Lifetime, statements};
 use crate::error::{Error, Result};
 
@@ -17,6 +16,13 @@ const LONGEST: usize = 2048;
 /// The bytes of that limit that are reserved for the four numbers and the base.
 const LONGEST_HEAD: usize = 100;
 const BASE: &str = "/*base ";
+
+/// The last log entry that a transaction has seen before it was durable.
+#[derive(Clone, Copy)]
+pub(super) struct Base {
+    pub(super) term: u64,
+    pub(super) index: u64,
+}
 
 #[derive(Clone, Copy)]
 pub(super) enum Flag {

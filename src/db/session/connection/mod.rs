@@ -21,6 +21,7 @@ use dqlitepy_session_rules::policy::RECONNECT_PAUSE;
 
 use crate::client::{Broken, Conn, Opening};
 use crate::db::session::failure::{Failed, code, failure, not_run};
+use crate::db::session::saved::Base;
 use crate::db::session::transaction::{Cause, Transaction};
 use crate::db::session::worker::pool::Ticket;
 use crate::db::session::{Attempt, Changes, Target, pipelined};
@@ -58,13 +59,6 @@ pub(super) enum Role {
     Spare,
     /// Runs reads on this node's replica.
     Copy,
-}
-
-/// The last log entry that a transaction has seen before it was durable.
-#[derive(Clone, Copy)]
-pub(super) struct Base {
-    pub(super) term: u64,
-    pub(super) index: u64,
 }
 
 /// A connection that can be opened again. Outside `live` it still describes the last one after that has closed.
