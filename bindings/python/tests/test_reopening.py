@@ -5,7 +5,7 @@ from contextlib import closing, suppress
 from functools import partial
 
 import pytest
-from support import free_address
+from support import free_address, run_python
 from support.metrics import metric_values
 from support.seeds import chosen_seed
 
@@ -67,15 +67,23 @@ def connects(connection):
     return sum(metric_values(db.metrics(), "connections_total")) - before
 
 
-def test_repeated_opens_share_a_connection_of_the_node(keys):
-    seen, opened = set(), 0
+def open_repeatedly(folder, address):
+    keys, seen, opened = {"dir": folder, "address": address}, set(), 0
+    with closing(db.open("app.db", **keys)) as first:
+        first.executescript("CREATE TABLE t (a)")
     for _ in range(20):
         with closing(db.open("app.db", **keys)) as connection:
             opened += connects(connection)
             connection.execute("PRAGMA query_only")  # the process may have answered that read without the node
             seen |= sessions(keys)
-    assert opened < 10  # a stalled machine may let some expire
+    assert opened < 10, opened  # a stalled machine may let some expire
     assert len(seen) >= 20  # so that an operator cannot end the next user by an old id
+
+
+def test_repeated_opens_share_a_connection_of_the_node(tmp_path):
+    # The counter of connections and the record of time zones belong to the process, so other tests must not share it.
+    code = "import runpy, sys; runpy.run_path(sys.argv[1])['open_repeatedly'](*sys.argv[2:])"
+    assert run_python(code, __file__, tmp_path / "data", free_address()) == (0, "", "")
 
 
 def test_a_connection_with_an_idle_lock_timeout_is_not_passed_on(keys):
