@@ -322,7 +322,7 @@ impl Runner<'_> {
         let outcome = run();
         // Only a ROLLBACK ends a transaction with LOST. The earlier state would make each further one fail too.
         if let Err(fault) = &outcome
-            && !matches!(&*fault.code, "DQLITEPY_UNKNOWN" | LOST)
+            && !matches!(fault.code, "DQLITEPY_UNKNOWN" | LOST)
             && !self.session.in_transaction()
         {
             // Writes before the failed one may have changed last_insert_rowid(). The state of a new transaction has that value.
