@@ -7,7 +7,7 @@ use std::time::Instant;
 use dqlitepy_session_rules::transport::Transport as _;
 
 use super::programs::{pause, up_to};
-use super::replays::{Call, ORDINARY, PIPELINED, read_beside, send};
+use super::replays::{Call, ORDINARY, PIPELINED, await_base, read_beside, send};
 use super::session::{Session, Sql};
 use crate::error::{Kind, Result};
 use crate::model::{model, stamp};
@@ -76,7 +76,6 @@ fn transact(session: &mut Session, id: u64, begin: &str) -> Result<()> {
             pause();
         }
     }
-    session
-        .call(&Sql::Commit, None, |session| send(session, Call::Commit, "COMMIT"))
-        .map(drop)
+    session.call(&Sql::Commit, None, |session| send(session, Call::Commit, "COMMIT"))?;
+    await_base(session)
 }

@@ -197,8 +197,15 @@ static void end_statement(struct exec *exec)
 	}
 	const struct conn *conn = req->data;
 	bool has_fingerprint = conn->request.type == DQLITE_REQUEST_EXEC_SQL && gateway->leader->conn->in_transaction;
+	const struct glue_early *early = &glue_connection_of(gateway->leader->conn)->early;
 	if (gateway->close_cb != NULL) {
 		close_leader(gateway);
+	} else if (exec->status == RAFT_OK && early->has_left) {
+		/* As gateway/writers.c answers an empty COMMIT whose base is pending. */
+		enum { PENDING_WITHOUT_LOCK = 2 };
+		const uint64_t words[] = { 0, 0, 0, early->base, 0, PENDING_WITHOUT_LOCK };
+		memcpy(buffer__advance(req->buffer, sizeof words), words, sizeof words);
+		req->cb(req, 0, DQLITE_RESPONSE_RESULT, 0);
 	} else if (exec->status == RAFT_OK && (gateway->leader->conn->tells_caller || has_fingerprint)) {
 		/* The stamp takes the place of the row id. */
 		uint64_t *words = buffer__advance(req->buffer, 2 * sizeof *words);

@@ -138,6 +138,18 @@ pub(super) fn read_beside(id: u64) {
     }
 }
 
+/// Completes an empty COMMIT whose base is pending. The leader holds the next statement until that base is durable.
+pub(super) fn await_base(session: &mut Session) -> Result<()> {
+    if session.fingerprint.is_some_and(|it| it.is_early && !it.has_lock) {
+        let sql = format!("GET {} 1", model().begin_as_seen());
+        if let Err(failed) = send(session, Call::Get, &sql) {
+            session.conn = None;
+            return Err(failed.into_error());
+        }
+    }
+    Ok(())
+}
+
 struct Transaction {
     id: u64,
     origin: Origin,
@@ -171,6 +183,9 @@ impl Transaction {
             let is_pipelined = sql == "BEGIN IMMEDIATE" && chance(500);
             send(session, call, if is_pipelined { PIPELINED } else { sql })
         })?;
+        if call == Call::Commit {
+            await_base(session)?;
+        }
         self.fingerprint = kept_fingerprint(self.fingerprint, session.fingerprint);
         if call == Call::Begin {
             self.origin = origin_of(session)?;
