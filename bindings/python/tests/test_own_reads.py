@@ -301,8 +301,13 @@ def test_an_ended_session_connects_again(host):
     (ended,) = sessions()
     host.command("end", "--yes", str(ended))
     wait_until(lambda: sessions() == [], 30, sessions)
-    assert host.worker(f"one({BY_KEY!r}, 7)") == 7
-    assert len(sessions()) == 1
+
+    def reads_and_is_listed():
+        assert host.worker(f"one({BY_KEY!r}, 7)") == 7
+        return len(sessions()) == 1
+
+    # A session that only reads notices its end within a second.
+    wait_until(reads_and_is_listed, 30, sessions)
 
 
 def test_a_worker_follows_a_replaced_schema_and_new_statistics(host):
