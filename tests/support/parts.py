@@ -39,6 +39,11 @@ PARTS = {
     "drivers": Part("the other packages and the extension, with the suites of others", cases="bindings/|tests/extension/"),
     "manual": Part("the samples and the site", cases="tests/manual/", workers=3),
     "packages": Part("the set-up, installations, the wheel, and pip with a git URL", cases="tests/build/", workers=3),
+    "reads": Part(
+        "the routes of reads, watchers and early locks",
+        cases=r"tests/library/test_\w*(reads|both_ways|watch|early|lost_bases)",
+        workers=4,
+    ),
     "library": Part("SQL, memory, disks and repairs", cases="", workers=4),
     "counts": Part("instructions, system calls, durations, and a restore of 3 GB"),
     "upgrade": Part("clusters and rolling upgrades with the previous release", workers=3),
