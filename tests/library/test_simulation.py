@@ -115,7 +115,8 @@ RULES_FOR_AVAILABILITY = {
     "leadership_returns": "misplaced leader",
 }
 MARKED = {rule for file in CONSENSUS.glob("*.rs") for rule in re.findall(r'keeps\("(\w+)"\)', file.read_text())}
-RULES = sorted(MARKED - RULES_FOR_AVAILABILITY.keys() - {"token_stored_first"})
+# These two cause other violations, and have tests of their own.
+RULES = sorted(MARKED - RULES_FOR_AVAILABILITY.keys() - {"token_stored_first", "shown_not_shared"})
 
 
 @pytest.mark.long
