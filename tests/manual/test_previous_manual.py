@@ -62,6 +62,11 @@ def previous(tmp_path_factory):
         text, count = re.subn(r"^PACKAGE = ", f"ROOT = Path({str(ROOT)!r})\nPACKAGE = ", helper.read_text(), flags=re.MULTILINE)
         assert count == 1
         helper.write_text(text)
+    # That test allows no file beside a marker. The upgrade steps name the hidden one, which no sample notices.
+    recipes = tree / "tests/extension/test_recipes.py"
+    recipes.write_text(
+        recipes.read_text().replace("in folder.iterdir()}", 'in folder.iterdir() if file.name != ".app.db.dqlitepy"}')
+    )
     copy_dqlitepy(tree / "bindings/python/dqlitepy")
     (tree / "build").symlink_to(ROOT / "build")
     (tree / "target").mkdir()
