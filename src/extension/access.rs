@@ -1,7 +1,7 @@
 //! Keeps the extension's route to a cluster, and follows the host's node when it moves between processes.
 
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::Instant;
@@ -43,6 +43,7 @@ pub(super) struct Access {
     /// The error that prevents this process from running the configured node, if any.
     obstacle: OnceLock<Error>,
     keeper: OnceLock<Arc<Keeper>>,
+    keeps_cluster: AtomicBool,
 }
 
 impl Access {
@@ -76,12 +77,18 @@ impl Access {
             handover: OnceLock::new(),
             obstacle: OnceLock::new(),
             keeper: OnceLock::new(),
+            keeps_cluster: AtomicBool::new(false),
         });
         if cluster.adopted.is_none() {
             access.begin()?;
         }
         all.push(Arc::clone(&access));
         Ok(access)
+    }
+
+    /// Returns true once any connection has asked to stay with the cluster. All connections share the connector that stays.
+    pub(super) fn keeps_cluster(&self, is_asked: bool) -> bool {
+        self.keeps_cluster.fetch_or(is_asked, Ordering::Relaxed) || is_asked
     }
 
     pub(super) fn changes(&self) -> u64 {

@@ -87,9 +87,10 @@ impl Database {
         };
         let is_unused = |known: &Arc<Self>| Arc::strong_count(known) == 1;
         let shares_access = |known: &Arc<Self>| Arc::ptr_eq(&known.access, &database.access) && !is_unused(known);
+        let keeps_cluster = database.access.keeps_cluster(database.settings.keeps_cluster);
         // The connector outlives the connections. If none is open, the new one may use a new cluster at the same addresses.
         if database.settings.cluster.dir().is_none()
-            && !database.settings.keeps_cluster
+            && !keeps_cluster
             && is_unused(&database)
             && !open.iter().any(shares_access)
             && let Ok(connector) = database.access.connector(Instant::now())

@@ -87,6 +87,7 @@ def request(sql):
 def test_djangos_next_request_refuses_another_project(node, folder, has_marker):
     if has_marker:
         ok("marker", "app.db", "--cluster", node.list)
+    plain = "app.db" if has_marker else f"file:app.db?vfs=dqlitepy&cluster={node.list}"
     with contextlib.closing(Interpreter()) as process:
         process(DJANGO.format(settings={"NAME": "app.db", "OPTIONS": {} if has_marker else {"cluster": node.list}}))
         sql(node, f"{CREATE}; INSERT INTO t VALUES ('order')")
@@ -97,6 +98,7 @@ def test_djangos_next_request_refuses_another_project(node, folder, has_marker):
         for statement in ("DELETE FROM t", READ):
             with pytest.raises(Raised, match=REFUSAL):
                 process(f"request({statement!r})")
+            process(f"__import__('sqlite3').connect({plain!r}, uri=True).close()")
         redeploy(node, "--restore-from", folder.name)
         assert process(f"request({READ!r})") == [["order"]]
 
