@@ -131,12 +131,29 @@ with libdqlitepy.Node(address, folder + "/node") as node:
 """
 
 
-@pytest.mark.parametrize("chosen", ["missing", "file"])
+@pytest.mark.parametrize("chosen", ["missing", "file", "sqlite"])
 def test_rows_never_go_to_the_systems_folder_instead_of_a_chosen_one(address, tmp_path, chosen):
     (tmp_path / "file").touch(0o700)
-    variables = {"TMPDIR": str(tmp_path / chosen), "SQLITE_TMPDIR": ""}
+    name = "SQLITE_TMPDIR" if chosen == "sqlite" else "TMPDIR"
+    variables = {"TMPDIR": "", "SQLITE_TMPDIR": "", name: str(tmp_path / chosen)}
     code, _, errors = support.run_python(UNUSABLE_FOLDER, tmp_path, address, variables=variables)
     assert code == 0, errors
+
+
+LARGE_TRANSACTION = """
+import sys
+import libdqlitepy.sqlite3
+app = libdqlitepy.sqlite3.connect(f"file:app.db?vfs=dqlitepy&dir={sys.argv[1]}/node&address={sys.argv[2]}", uri=True)
+app.execute("CREATE TABLE t (a)")
+app.execute("INSERT INTO t VALUES (zeroblob(40e6))")
+app.rollback()
+"""
+
+
+def test_a_transaction_that_has_to_stay_in_memory_warns(address, tmp_path):
+    variables = {"TMPDIR": str(tmp_path / "missing"), "SQLITE_TMPDIR": ""}
+    code, _, errors = support.run_python(LARGE_TRANSACTION, tmp_path, address, variables=variables)
+    assert (code, errors.count("is not writable")) == (0, 1), errors
 
 
 def test_the_directory_of_a_stopped_node_is_not_used(run, address):

@@ -48,17 +48,18 @@ class Spool:
     def _open_file(self) -> None:
         """Leaves the rows in memory if no folder is writable, or if imports fail, as in a chroot or at the exit."""
         self._room = _MEMORY_BYTES
-        # Stay in memory if TMPDIR is not writable. tempfile would use the system's folder, which may not be encrypted.
-        if (chosen := os.environ.get("TMPDIR")) and not os.access(f"{chosen}/.", os.W_OK | os.X_OK):
-            return
-        with suppress(OSError, ImportError):
-            import tempfile  # noqa: PLC0415 (it is slow to import)
+        # Name the chosen folders. If they fail, tempfile's own search uses the system's, which may not be encrypted.
+        chosen: list[str | None] = [folder for folder in map(os.environ.get, ("SQLITE_TMPDIR", "TMPDIR")) if folder]
+        for folder in chosen or [None]:
+            with suppress(OSError, ImportError):
+                import tempfile  # noqa: PLC0415 (it is slow to import)
 
-            with tempfile.TemporaryFile(buffering=0) as file:
-                # The collector would close a file object before the program's own finalizers have run.
-                descriptor = os.dup(file.fileno())
-                self._closer = Closer(os.close, descriptor)
-                self._file = descriptor
+                with tempfile.TemporaryFile(buffering=0, dir=folder) as file:
+                    # The collector would close a file object before the program's own finalizers have run.
+                    descriptor = os.dup(file.fileno())
+                    self._closer = Closer(os.close, descriptor)
+                    self._file = descriptor
+                    return
 
     def move_page(self, rows: deque[Values]) -> None:
         """Moves the oldest page to the end of `rows`."""
