@@ -233,12 +233,12 @@ export async function migrate<S extends Schema>(
     const { rows } = await tx.execute<Recorded>(
       `SELECT hash, CAST(created_at AS REAL) AS time FROM ${table} WHERE time NOT NULL`,
     );
-    const others = await tx.execute(
-      "SELECT 1 FROM sqlite_master WHERE tbl_name != ? COLLATE NOCASE AND name NOT GLOB 'sqlite_*' LIMIT 1",
+    const others = await tx.execute<{ tbl_name: string }>(
+      "SELECT tbl_name FROM sqlite_master WHERE tbl_name != ? COLLATE NOCASE AND name NOT GLOB 'sqlite_*'",
       [name],
     );
-    const isEmpty = rows.length === 0 && others.rows.length === 0;
-    for (const { sql, hash, time } of missing(migrations, rows, isEmpty, config)) {
+    const tables = others.rows.map((it) => it.tbl_name);
+    for (const { sql, hash, time } of missing(migrations, rows, tables, config)) {
       for (const part of sql) await tx.executeMultiple(part);
       await tx.execute(`INSERT INTO ${table} (hash, created_at) VALUES (?, ?)`, [hash, time]);
     }

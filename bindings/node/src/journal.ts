@@ -41,8 +41,16 @@ function unrecorded(migrations: Migration[], records: Recorded[]): Migration[] {
   return [...left];
 }
 
+const wordsOf = (text: string): string[] => text.toLowerCase().match(/[\p{L}\p{N}_]+/gu) ?? [];
+
+/** Other tables, such as those of a session store, do not show that the migrations have run. */
+function namesAny(migrations: Migration[], tables: string[]): boolean {
+  const words = new Set(migrations.flatMap((it) => it.sql).flatMap(wordsOf));
+  return tables.some((table) => wordsOf(table).every((word) => words.has(word)));
+}
+
 /** Returns the migrations to record, without SQL if they must not run. Throws if one was skipped, and no option names it. */
-export function missing(migrations: Migration[], records: Recorded[], isEmpty: boolean, options: SkippedMigrations): Migration[] {
+export function missing(migrations: Migration[], records: Recorded[], tables: string[], options: SkippedMigrations): Migration[] {
   const { applySkipped = [], markApplied = [] } = options;
   if (!Array.isArray(applySkipped) || !Array.isArray(markApplied))
     throw new TypeError("the migrations' names must be in an array");
@@ -63,6 +71,6 @@ export function missing(migrations: Migration[], records: Recorded[], isEmpty: b
     );
   }
   // The option stays in the program, which later also creates new databases.
-  const isNew = isEmpty || (records.length === 0 && !markApplied.includes(migrations[0]?.name));
+  const isNew = records.length === 0 && !namesAny(migrations, tables);
   return lacking.map((it) => (markApplied.includes(it.name) && !isNew ? { ...it, sql: [] } : it));
 }

@@ -192,11 +192,21 @@ test("a migration that is marked as applied still runs in an empty database", as
   }
 });
 
-test("a migration that is marked as applied still runs if the first one does", async () => {
+test("a migration that is marked as applied still runs beside the tables of others", async () => {
+  for (const name of ["m0", "m1"]) {
+    const client = await fresh();
+    await client.execute("CREATE TABLE sessions (x)");
+    await migrate(drizzle(client), { ...drizzleFolder(["CREATE TABLE a (x)"], ["CREATE TABLE b (x)"]), markApplied: [name] });
+    assert.deepEqual(await column(client, "SELECT name FROM sqlite_master WHERE length(name) = 1"), ["a", "b"]);
+  }
+});
+
+test("a migration that is marked as applied changes no rows of a database without records", async () => {
   const client = await fresh();
-  await client.execute("CREATE TABLE sessions (x)");
-  await migrate(drizzle(client), { ...drizzleFolder(["CREATE TABLE a (x)"], ["CREATE TABLE b (x)"]), markApplied: ["m1"] });
-  assert.deepEqual(await column(client, "SELECT name FROM sqlite_master WHERE length(name) = 1"), ["a", "b"]);
+  await client.batch(['CREATE TABLE "Unit prices" (x)', 'INSERT INTO "Unit prices" VALUES (700)']);
+  const folder = drizzleFolder(["CREATE TABLE IF NOT EXISTS `unit prices` (x)"], ["UPDATE `unit prices` SET x = x * 100"]);
+  await migrate(drizzle(client), { ...folder, markApplied: ["m1"] });
+  assert.deepEqual(await column(client, 'SELECT x FROM "Unit prices"'), [700]);
 });
 
 test("the PRAGMA foreign_keys lets no DROP TABLE delete children", async () => {
