@@ -102,9 +102,10 @@ func TestDropTableNeitherCascadesNorLeavesOrphans(t *testing.T) {
 
 func TestARebuildThatForgetsItsRowsFails(t *testing.T) {
 	const create = "CREATE TABLE parent (id INTEGER PRIMARY KEY)"
+	const withoutKey = "CREATE TABLE new AS SELECT * FROM parent WHERE 0; DROP TABLE parent; ALTER TABLE new RENAME TO parent"
 	for _, step := range []string{
 		"CREATE TABLE new (id INTEGER PRIMARY KEY); DROP TABLE parent; ALTER TABLE new RENAME TO parent",
-		"CREATE TABLE new AS SELECT * FROM parent WHERE 0; DROP TABLE parent; ALTER TABLE new RENAME TO parent",
+		withoutKey,
 		`DROP TABLE IF EXISTS main."Parent"; ` + create,
 		"DROP TABLE 'parent' /* all */; " + create,
 		"PRAGMA legacy_alter_table = ON; ALTER TABLE parent RENAME TO old; " + create + "; DROP TABLE old",
@@ -115,6 +116,15 @@ func TestARebuildThatForgetsItsRowsFails(t *testing.T) {
 			equal(t, one(db, "SELECT count(*) FROM child JOIN parent ON p = id"), int64(2))
 		})
 	}
+	// An OFF inside a transaction permits no orphans, neither there nor later.
+	db := family(t)
+	db.SetMaxOpenConns(1)
+	run := func(script string) error {
+		return dqlitepy.RunTransaction(background, db, func(tx *sql.Tx) error { return errorOf(tx.Exec(script)) })
+	}
+	is(t, run(keysOff+"; "+withoutKey+"; "+keysOn), dqlitepy.ErrConstraintForeignKey)
+	must(0, run(keysOff+"; CREATE TABLE other (a)"))
+	is(t, run("DROP TABLE parent; "+create), dqlitepy.ErrConstraintForeignKey)
 }
 
 func TestThePoolFollowsEachSpellingOfOffAndOn(t *testing.T) {

@@ -101,7 +101,7 @@ impl ForeignKeys {
 
     /// Returns true if the caller may expect a cascade that DROP TABLE will not run, so that it must not leave orphans.
     pub(super) fn doubts_consent(&self) -> bool {
-        self.mode == ForeignKeyMode::Pooled && !self.is_requested_off
+        self.mode == ForeignKeyMode::Pooled && !(self.is_requested_off && self.is_switched_off)
     }
 
     /// Returns true if the caller has switched foreign keys on, so that DROP TABLE may change the rows of other tables.
@@ -138,7 +138,7 @@ impl ForeignKeys {
             ForeignKeyMode::AtCommit { .. } => Check::Migration,
             _ if suspension.is_active => Check::Pragma,
             // A table that is moved aside may leave its children behind, and is then no parent when it is dropped.
-            _ if self.doubts_consent() && statement.renames() => Check::DroppedTable,
+            _ if self.doubts_consent() && statement.renames_table() => Check::DroppedTable,
             _ => return,
         };
         if matches!(statement.kind, Sql::Insert | Sql::Change | Sql::Other) {
@@ -202,7 +202,7 @@ impl ForeignKeys {
         if are_off_for_all {
             // The caller's PRAGMA sets the state that is restored later.
             statement.requests_foreign_keys().is_none()
-        } else if statement.renames() {
+        } else if statement.renames_table() {
             // With foreign keys, references follow a table that is moved aside, in spite of PRAGMA legacy_alter_table.
             self.is_requested_off || !self.is_switched_on
         } else if suspension.is_none() && self.doubts_consent() && statement.drops_table() {

@@ -182,11 +182,11 @@ impl<'a> Statement<'a> {
         Name(Tokens::new(self.text).last().map_or("", |token| token.text)).key()
     }
 
-    pub(super) fn renames(&self) -> bool {
-        let mut words = Tokens::new(self.text);
+    pub(super) fn renames_table(&self) -> bool {
+        let (mut words, mut follows_rename) = (Tokens::new(self.text), false);
         matches!(self.kind, Kind::Other)
             && words.next().is_some_and(|word| word.is("ALTER"))
-            && words.any(|word| word.is("RENAME"))
+            && words.any(|word| std::mem::replace(&mut follows_rename, word.is("RENAME")) && word.is("TO"))
     }
 
     /// Returns the value if the statement is `PRAGMA foreign_keys = value`.

@@ -220,6 +220,16 @@ fn the_verb_behind_with() {
 }
 
 #[test]
+fn only_a_table_counts_as_renamed() {
+    for sql in ["ALTER TABLE a RENAME TO b", "alter table rename rename /* */ to b"] {
+        assert!(only(sql).renames_table(), "{sql}");
+    }
+    for sql in ["ALTER TABLE a RENAME b TO c", "ALTER TABLE a RENAME COLUMN b TO c"] {
+        assert!(!only(sql).renames_table(), "{sql}");
+    }
+}
+
+#[test]
 fn savepoints() {
     let name = Name("a");
     let cases = [

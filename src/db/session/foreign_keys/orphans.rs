@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use dqlitepy_common::sql::{quoted_identifier, quoted_text};
 
-use super::{CONSTRAINT_FOREIGNKEY, Check, is_mismatch};
+use super::{CONSTRAINT_FOREIGNKEY, Check, ForeignKeyMode, is_mismatch};
 use crate::db::session::call::Call;
 use crate::db::session::connection::Connection;
 use crate::db::session::failure::Failed;
@@ -58,7 +58,7 @@ impl Session {
     #[cold]
     pub(in crate::db::session) fn check_orphans(&mut self, check: Check, deadline: Instant) -> Attempt<()> {
         // A successor that lacks the referenced columns has lost all parents. A migration may still be about to add them.
-        let counts_unchecked = check == Check::DroppedTable;
+        let counts_unchecked = self.settings.foreign_keys.mode == ForeignKeyMode::Pooled && check < Check::Migration;
         let after = Faults::find(&mut self.leader, counts_unchecked, deadline).map_err(|failed| match failed {
             // A retry would be safe for the query, but the commit cannot run without its connection.
             Failed::Ended(error) if error.kind() == Kind::Retry => Failed::NotRun(error),
