@@ -48,7 +48,7 @@ unsafe fn watched(
 /// The copy is the database at one moment after the call began: everything that was committed until then, and nothing of an open
 /// transaction. It is a single file, readable by its owner only. A file of that name is replaced only when the copy is complete,
 /// on the disk, and has passed the check of dqlitepy_session_restore; a failure leaves the old file.
-/// A symbolic link is followed. A FIFO, a device or a descriptor such as /dev/stdout is refused.
+/// A symbolic link is followed. A FIFO, a device, a descriptor such as /dev/stdout, and a node's own file are refused.
 ///
 /// @param session the session, whose other calls wait until the copy is done
 /// @param path NUL-terminated UTF-8 path

@@ -8,6 +8,7 @@ import subprocess
 import sys
 import threading
 import time
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -255,6 +256,20 @@ def test_targets_that_cannot_be(empty, tmp_path):
         with pytest.raises(db.ProgrammingError, match=message):
             empty.dump(target)
     assert os.listdir(tmp_path) == ["used-wal"]
+
+
+def test_a_dump_spares_the_files_of_a_node(tmp_path):
+    folder = tmp_path / "node"
+    with db.Node(support.free_address(), folder) as node, closing(db.connect(node, "a.db", autocommit=True)) as session:
+        session.execute("CREATE TABLE t (a)")
+        (tmp_path / "link").symlink_to(folder / "info.yaml")
+        own = [it for it in folder.iterdir() if it.is_file() and it.suffix != ".key" and not it.name.startswith("tmp-")]
+        assert {"info.yaml", "dqlite-lock", "open-1"} <= {it.name for it in own}
+        for target in [*own, tmp_path / "link", folder / "replaced", folder / "snapshot-1-2-3.meta"]:
+            with pytest.raises(db.ProgrammingError, match="belongs to the node"):
+                session.dump(target)
+        for target in (folder / "snapshot-2027-01-10.db", tmp_path / "pages"):
+            session.dump(target)
 
 
 FULL_DISK = """

@@ -6,13 +6,15 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use crate::directory::{LOCK, is_state_file};
+
 /// The number of links that Linux follows in one path.
 const MOST_LINKS: usize = 40;
 
 /// Follows symbolic links to a regular file or to an unused name. Returns None for anything that a rename must not replace.
 ///
 /// # Errors
-/// The path cannot be followed.
+/// The path cannot be followed, or leads to a node's own file.
 pub fn replaceable(path: &Path) -> io::Result<Option<PathBuf>> {
     let mut path = path.to_owned();
     for _ in 0..=MOST_LINKS {
@@ -23,7 +25,9 @@ pub fn replaceable(path: &Path) -> io::Result<Option<PathBuf>> {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
             _ => {}
         }
-        let Ok(link) = link else { return Ok(Some(path)) };
+        let Ok(link) = link else {
+            return refuse_node_file(&path).map(|()| Some(path));
+        };
         // A link such as /dev/stdout leads to a descriptor, whose holder would keep the replaced file.
         if fs::canonicalize(folder(&path)).is_ok_and(|it| it.starts_with("/proc")) {
             return Ok(None);
@@ -31,6 +35,17 @@ pub fn replaceable(path: &Path) -> io::Result<Option<PathBuf>> {
         path = folder(&path).join(link);
     }
     Err(io::Error::other("too many levels of symbolic links"))
+}
+
+/// Refuses a missing file too, because a node acts on the mere presence of some names.
+fn refuse_node_file(path: &Path) -> io::Result<()> {
+    let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+    if (name == LOCK || is_state_file(name)) && path.with_file_name(LOCK).symlink_metadata().is_ok() {
+        return Err(io::Error::other(
+            "that name belongs to the node of this data directory, and nothing was written. What to do: use another folder",
+        ));
+    }
+    Ok(())
 }
 
 /// Follows symbolic links, for output that cannot be streamed.

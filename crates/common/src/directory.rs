@@ -1,5 +1,5 @@
 //! Creates the data directory of a node that is configured in a marker file (a text file that names a replicated database), and
-//! resolves the paths of data directories. Also tells whether a service owns one.
+//! resolves the paths of data directories. Also recognizes a node's files, and tells whether a service owns a directory.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -8,6 +8,28 @@ use std::path::{Path, PathBuf};
 
 /// The file with which `dqlitepy serve --service` says that only it starts the directory's node.
 pub const SERVICE_RECORD: &str = "owned-by-service";
+
+/// Every data directory has this file.
+pub const LOCK: &str = "dqlite-lock";
+
+/// The fixed names of docs/reference/data-directory.md, apart from the lock file and the certificates.
+const STATE_FILES: &str = "info.yaml cluster.yaml join replaced cluster-id in-doubt starts handed-over like-indexes metadata1 \
+    metadata2 pages reserve manifest .probe outvoted 999999999999999-999999999999999 owned-by-service backup-behind \
+    restore-pending run.json run.lock run.position run.access run.files run.busy";
+
+/// Returns true for the name of a file in which a node keeps its data or its state.
+pub fn is_state_file(name: &str) -> bool {
+    let name = name.trim_end_matches(".copy");
+    let has_numbers = |text: &str, count: usize| {
+        let is_number = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
+        text.split('-').count() == count && text.split('-').all(is_number)
+    };
+    let snapshot = name.trim_end_matches(".meta").strip_prefix("snapshot-");
+    STATE_FILES.split(' ').any(|known| known == name)
+        || name.strip_prefix("open-").is_some_and(|rest| has_numbers(rest, 1))
+        || snapshot.is_some_and(|rest| has_numbers(rest, 3))
+        || (name.len() == 33 && has_numbers(name, 2))
+}
 
 pub fn is_owned_by_service(dir: &Path) -> bool {
     dir.join(SERVICE_RECORD).symlink_metadata().is_ok()

@@ -11,16 +11,13 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use dqlitepy::Result;
+use dqlitepy_common::directory::{LOCK, is_state_file};
 use dqlitepy_folder::protocol::DEFAULT_DIRECTORY;
 
 use crate::file::tree::parent;
 
-/// Every data directory has this file.
-pub(crate) const LOCK: &str = "dqlite-lock";
 const RECOVERY: &str = ".before-recover-";
-/// The names of docs/reference/data-directory.md, and the beginnings and endings of names.
-const NAMES: &str = "info.yaml cluster.yaml join replaced cluster-id in-doubt starts handed-over like-indexes metadata1 \
-    metadata2 pages reserve manifest .probe outvoted 999999999999999-999999999999999";
+/// The beginnings and endings of further names in docs/reference/data-directory.md.
 const BEGINNINGS: [&str; 8] = [
     "run.",
     "tmp-",
@@ -51,10 +48,9 @@ pub(crate) fn is_in_named_copy(path: &Path) -> bool {
 fn has_node_name(path: &Path) -> bool {
     let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
     let name = name.trim_end_matches(".copy");
-    NAMES.split(' ').any(|known| known == name)
+    is_state_file(name)
         || BEGINNINGS.iter().any(|beginning| name.starts_with(beginning))
         || ENDINGS.iter().any(|ending| name.ends_with(ending))
-        || (name.len() == 33 && name.split('-').all(is_number))
 }
 
 /// Returns true for a file of any data directory. `path` is a full path, and `own` is this node's directory.

@@ -4,11 +4,12 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use dqlitepy_base::failure::{Failure, Result};
+use dqlitepy_common::directory::LOCK;
 use dqlitepy_folder::protocol::DEFAULT_DIRECTORY;
 use dqlitepy_folder::{Patterns, Rule};
 
 use crate::file::kinds::holds_process_id;
-use crate::file::node_files::{LOCK, is_in_named_copy, is_node_file};
+use crate::file::node_files::{is_in_named_copy, is_node_file};
 use crate::file::tree::Directory;
 
 pub struct Selection {

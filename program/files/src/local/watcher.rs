@@ -8,9 +8,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use dqlitepy_common::directory::LOCK;
 use rustix::fs::inotify::{self, ReadFlags, WatchFlags};
 
-use crate::file::node_files::LOCK;
 use crate::file::selection::Selection;
 use crate::file::tree::{Directory, parent};
 use crate::local::index::Index;
