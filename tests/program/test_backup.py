@@ -266,7 +266,12 @@ def test_the_recipe_in_the_manual_undoes_a_delete(node: Cluster, folder: Folder)
             node, folder, 1, "CREATE TABLE orders(id INTEGER PRIMARY KEY); INSERT INTO orders VALUES (1), (2)"
         )
         write_and_wait(node, folder, 2, "DELETE FROM orders; INSERT INTO orders VALUES (3)")
-    words = {"10.0.0.1:9001": node.list, "/backups": folder.name, "11 minutes ago": rfc3339(before), "dqlitepy": str(PROGRAM)}
+    words = {
+        "dqlitepy": str(PROGRAM),
+        "/var/lib/dqlitepy/node": str(node[1].dir),
+        "/backups": folder.name,
+        "11 minutes ago": rfc3339(before),
+    }
     results = []
     for command in re.findall(r"^    \$ (.*)", recipe, re.M):
         for word, replacement in words.items():
