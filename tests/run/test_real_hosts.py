@@ -85,10 +85,10 @@ def test_three_hosts_from_their_setup_to_a_recovery(lab):
     )
     assert first.sh(f"{bash}; echo $COMPREPLY") == "join\n"
 
-    init, join = manual("Set up")
+    _, init, send, join = manual("Set up")
     for _ in range(2):
         for host in hosts:
-            host.sh(init if host is first else join)
+            host.sh(init + send if host is first else join)
         active = settle(lab)
     for host in hosts:
         host.wait_for_unit("StatusText", "active:" if host is active else "waiting:")
@@ -179,8 +179,8 @@ def container_hosts(lab):
 
 def test_the_podman_recipe_leaves_no_container_behind(lab, container_hosts):
     first, *others = container_hosts
-    init, join = manual("Set up")
-    first.sh(confirmed(Recipe("Podman", "containers.md").command).replace("IMAGE", "localhost/app") + init.splitlines()[-1])
+    *_, send, join = manual("Set up")
+    first.sh(confirmed(Recipe("Podman", "containers.md").command).replace("IMAGE", "localhost/app") + send)
     for host in others:
         host.sh(join)
     for fault in ("systemctl stop dqlitepy", "systemctl kill -s KILL --kill-whom=main dqlitepy"):
@@ -278,6 +278,8 @@ http.server.HTTPServer(("127.0.0.1", 8080), Notes).serve_forever()
 def test_an_application_attaches_to_the_service_of_first_steps(lab):
     first, second, third = hosts = lab.add(1, 2, 3)
     init, join, url = indented("docs/using/getting-started.md", "7. Production")
+    attach, _, send, _ = manual("Set up")
+    assert init == attach + send
     shutil.copytree(ROOT / "bindings/python/libdqlitepy", lab.shared / "python/libdqlitepy")
     (lab.shared / "python/notes.py").write_text(NOTES)
     lab.shared.chmod(0o755)
