@@ -354,7 +354,7 @@ fn the_librarys_files_import_no_cycle() {
 /// A tag such as `[protocol 11.3]` names a heading, or a numbered item below one.
 #[test]
 fn comments_cite_only_existing_sections_of_the_protocol() {
-    let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference/protocol.md")).unwrap();
+    let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/internals/protocol.md")).unwrap();
     let (mut known, mut section) = (Vec::new(), "");
     for (start, rest) in page.lines().filter_map(|line| line.split_once(' ')) {
         if start.starts_with("##") {

@@ -62,7 +62,7 @@ pub(crate) use status::Status;
 use store::Storage;
 
 /// The id that go-dqlite gives the first node of a cluster: the digest of the address "1" with salt 0. See
-/// docs/reference/protocol.md, section 10.
+/// docs/internals/protocol.md, section 10.
 pub(crate) const BOOTSTRAP_ID: u64 = 0x2dc1_7185_8c31_55be;
 
 /// The handle of one dqlite node, which runs from `start` until `stop`.

@@ -186,7 +186,7 @@ pub(super) fn code(error: &Error) -> c_int {
 }
 
 /// Converts an extended SQLite result code to a return code. dqlite's own codes (1001 to 1005) contain no SQLite primary code, so
-/// they map to SQLITE_ERROR. See docs/reference/protocol.md, section 8.
+/// they map to SQLITE_ERROR. See docs/internals/protocol.md, section 8.
 fn sql_code(extended: c_int) -> c_int {
     match extended {
         0 | 1001..=1005 => DQLITEPY_SQL + 1,

@@ -7,7 +7,7 @@ use crate::wire::{Process, SessionInfo, State};
 /// The maximum length, in bytes, of the SQL text that is shown or logged for a statement.
 pub(crate) const LONGEST_STATEMENT: usize = 1000;
 
-/// The type codes of requests that the SQLite extension sends (docs/reference/protocol.md, section 5). dqlite runs a dummy SQL
+/// The type codes of requests that the SQLite extension sends (docs/internals/protocol.md, section 5). dqlite runs a dummy SQL
 /// statement for each such request, so the text of that statement is left out of a session's description.
 const COMMIT_PAGES: u8 = 207;
 const COMMIT_FENCED: u8 = 213;

@@ -1,4 +1,4 @@
-"""Bulk requests in raw bytes, also those that the library's own sessions never send (docs/reference/protocol.md, 5.4)."""
+"""Bulk requests in raw bytes, also those that the library's own sessions never send (docs/internals/protocol.md, 5.4)."""
 
 import struct
 

@@ -199,7 +199,7 @@ def test_standard_tools_open_a_full_copy(node: Cluster, folder: Folder, tools: l
     sql(node, TABLE)
     ok("backup", node.list, folder.name, *(["--recipient", RECIPIENT] if "age" in tools else []))
     Path("key.txt").write_text(IDENTITY)
-    manual = (ROOT / "docs/reference/backup-format.md").read_text()
+    manual = (ROOT / "docs/reference/backup-rules.md").read_text()
     command = re.findall(rf"^    ({tools[0]} .*)", manual, re.M)[0]
     subprocess.run(
         command, shell=True, check=True, cwd=next(folder.root.glob("v2/app.db/*")), env={**os.environ, "HOME": os.getcwd()}

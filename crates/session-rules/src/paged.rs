@@ -1,5 +1,5 @@
 //! Reads and commits database pages when a program's own SQLite has loaded this library as an extension. See
-//! docs/reference/protocol.md, "Versions".
+//! docs/internals/protocol.md, "Versions".
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -2,7 +2,7 @@
 //!
 //! A *history* is one full copy of a database and the changes after it. Each of its files is a *step*, which stores one
 //! *state* of the database. A state is *confirmed* whenever the backup sees that the database still has it, and a *mark*
-//! records that in the store. docs/reference/backup-format.md specifies these files.
+//! records that in the store. docs/internals/backup-format.md specifies these files.
 //!
 //! A part uses only the rows below its own.
 //!

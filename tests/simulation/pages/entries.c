@@ -52,7 +52,7 @@ const char *glue_changed_by(const struct raft_buffer *command)
 	return command->len >= sizeof(struct page_command) ? ((const struct page_command *)command->base)->database : NULL;
 }
 
-/* Returns the FRAMES entry, which stays until the next call. [docs/reference/protocol.md, 12] */
+/* Returns the FRAMES entry, which stays until the next call. [docs/internals/protocol.md, 12] */
 static struct raft_buffer expand(const struct page_command *command)
 {
 	enum { HEAD_WORDS = 5, PAGE_WORDS = PAGE_BYTES / sizeof(uint64_t) };

@@ -8,7 +8,7 @@ pub(super) const LEAST_TIMEOUT_MS: u64 = 3000;
 
 const LONGEST_DIAL_PAUSE_MS: u64 = 5000;
 
-/// A heartbeat message or its reply (docs/reference/protocol.md).
+/// A heartbeat message or its reply (docs/internals/protocol.md).
 #[derive(Clone, Copy, Default)]
 #[repr(C)]
 pub struct Beat {

@@ -1,4 +1,4 @@
-//! Defines the messages about leases (docs/reference/protocol.md, 5.3), and queues those for the heartbeat connections.
+//! Defines the messages about leases (docs/internals/protocol.md, 5.3), and queues those for the heartbeat connections.
 
 use super::cluster::{Cluster, record_mut};
 

@@ -1,4 +1,4 @@
-//! Encodes a page as a *delta*: the words in which it differs from a base that the receiver has (docs/reference/protocol.md, 5.15).
+//! Encodes a page as a *delta*: the words in which it differs from a base that the receiver has (docs/internals/protocol.md, 5.15).
 //!
 //! A delta ends with the page's hash, so a receiver with another base fails instead of computing a wrong page.
 

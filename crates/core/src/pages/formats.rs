@@ -1,4 +1,4 @@
-//! Defines the constants and types that the page store and the protocol share (docs/reference/protocol.md, 5.8 and 5.12).
+//! Defines the constants and types that the page store and the protocol share (docs/internals/protocol.md, 5.8 and 5.12).
 
 /// The command type of a log entry that holds a whole transaction. A large transaction is split into several entries, which have
 /// the types `PART` and `LAST_PART`.

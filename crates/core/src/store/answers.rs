@@ -1,5 +1,5 @@
 //! Answers the requests of clients that read pages: SNAPSHOT and PAGES for backups, VERSION and FETCH for the SQLite extension,
-//! and DUMP (docs/reference/protocol.md, 5.5 and 5.8).
+//! and DUMP (docs/internals/protocol.md, 5.5 and 5.8).
 
 mod changes;
 

@@ -1,4 +1,4 @@
-//! Decodes the log entries that change pages, and encodes the parts of a large transaction (docs/reference/protocol.md, 5.12).
+//! Decodes the log entries that change pages, and encodes the parts of a large transaction (docs/internals/protocol.md, 5.12).
 //!
 //! An entry's *seal* is a checksum in bytes of its header that other engines ignore. It is made from the hashes that the pages got
 //! when SQLite wrote them, so a page is protected from then until each member has applied it.

@@ -1,4 +1,4 @@
-//! Answers other members' requests for this node's pages (REPLICA, docs/reference/protocol.md, 5.12).
+//! Answers other members' requests for this node's pages (REPLICA, docs/internals/protocol.md, 5.12).
 //!
 //! An *offer* is a fixed state of all databases, held while another member fetches the pages in which its own databases differ.
 

@@ -19,7 +19,7 @@
 //! All input is untrusted. A decoder never reads past the body it was given, never panics and never allocates more than a small
 //! multiple of that body's size.
 //!
-//! A tag such as `[protocol 4.1]` names the section of docs/reference/protocol.md that the line depends on.
+//! A tag such as `[protocol 4.1]` names the section of docs/internals/protocol.md that the line depends on.
 
 mod cursor;
 mod fields;

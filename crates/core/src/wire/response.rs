@@ -1,4 +1,4 @@
-//! Decodes the responses that a node sends to a client (docs/reference/protocol.md, section 6).
+//! Decodes the responses that a node sends to a client (docs/internals/protocol.md, section 6).
 
 use super::Header;
 use super::cursor::{Cursor, Malformed};

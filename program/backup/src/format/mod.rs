@@ -1,4 +1,4 @@
-//! The names and the content of the files in a store, which docs/reference/backup-format.md specifies.
+//! The names and the content of the files in a store, which docs/internals/backup-format.md specifies.
 
 pub mod codec;
 pub mod names;

@@ -1,4 +1,4 @@
-//! The names and checksums of the store's format, which docs/reference/backup-format.md specifies.
+//! The names and checksums of the store's format, which docs/internals/backup-format.md specifies.
 
 use std::fmt;
 use std::time::Duration;

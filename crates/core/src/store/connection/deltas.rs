@@ -1,4 +1,4 @@
-//! Computes the pages of a commit that has arrived as deltas (docs/reference/protocol.md, 5.15).
+//! Computes the pages of a commit that has arrived as deltas (docs/internals/protocol.md, 5.15).
 
 use super::Connection;
 use crate::pages::{PAGE_SIZE, delta};

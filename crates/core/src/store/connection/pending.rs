@@ -1,4 +1,4 @@
-//! Gives the pages of pending transactions to a client that writes behind them (docs/reference/protocol.md, 5.8).
+//! Gives the pages of pending transactions to a client that writes behind them (docs/internals/protocol.md, 5.8).
 //! Also follows what becomes of them.
 
 use std::collections::{BTreeMap, BTreeSet};
