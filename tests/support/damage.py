@@ -91,7 +91,7 @@ def unrecord_last_write(directory: Path) -> None:
 
 
 def checksum(data: bytes, crc: int = 0) -> int:
-    """The CRC of docs/reference/data-directory.md."""
+    """The CRC of docs/internals/data-directory.md."""
     for byte in data:
         crc ^= byte << 24
         for _ in range(8):

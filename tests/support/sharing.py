@@ -127,7 +127,7 @@ def runner(directory: Path) -> int | None:
 
 
 def is_leaving(directory: Path) -> bool:
-    """Returns whether the node's process has announced its end (docs/reference/data-directory.md)."""
+    """Returns whether the node's process has announced its end (docs/internals/data-directory.md)."""
     descriptor = os.open(directory, os.O_RDONLY)
     try:
         question = struct.pack("hhqqq", fcntl.F_WRLCK, os.SEEK_SET, 2**60 + 253 * 2**52, 2**52, 0)

@@ -2,7 +2,7 @@
 //!
 //! A *claim* is a shared lock on one byte of the data directory. Each setting has a range of offsets, and the offset within it is
 //! the value. Unlike a file, a claim needs no space on the disk and ends with its process. The offsets are a format between
-//! releases (docs/reference/data-directory.md).
+//! releases (docs/internals/data-directory.md).
 
 use std::fs::{self, File};
 use std::ops::Range;

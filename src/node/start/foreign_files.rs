@@ -72,7 +72,7 @@ fn is_foreign(path: &Path, is_ours: Recognizer) -> io::Result<bool> {
     Ok(!bytes.is_empty())
 }
 
-/// Returns None for a name that a node neither overwrites nor removes. docs/reference/data-directory.md has the formats.
+/// Returns None for a name that a node neither overwrites nor removes. docs/internals/data-directory.md has the formats.
 fn recognizer(name: &str) -> Option<Recognizer> {
     Some(match name {
         "cluster.yaml" => is_member_list,

@@ -10,7 +10,7 @@
 //! another version has used the directory, only the recorded end of the log counts.
 //!
 //! A log that has lost its last entries looks whole, so losing the record of its end is damage too. The first and the last line
-//! both state the end, and two other files (`WITNESSES`) show that there was a manifest. docs/reference/data-directory.md describes
+//! both state the end, and two other files (`WITNESSES`) show that there was a manifest. docs/internals/data-directory.md describes
 //! the format.
 
 pub(super) mod recorder;

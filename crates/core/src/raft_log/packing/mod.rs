@@ -1,5 +1,5 @@
 //! Reads packed segments, in which a command is an LZ4 block of deltas against earlier pages of the same segment. So each prefix
-//! of a segment can be read alone. docs/reference/data-directory.md describes the format.
+//! of a segment can be read alone. docs/internals/data-directory.md describes the format.
 
 pub mod fuzz;
 mod packer;
