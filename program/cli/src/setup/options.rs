@@ -99,6 +99,9 @@ impl<const ALL: bool> Args for Recorded<ALL> {
                 .mut_arg("tls_secret", |it| {
                     it.help("Use this file of `dqlitepy secret` [default: a new secret]")
                 })
+                .mut_arg("storage", |it| {
+                    it.help("Where the nodes keep their databases [default: as the directory does; file for a new one]")
+                })
                 .mut_arg("backup_keep", |it| {
                     it.help("How far back a restore must reach [default: 30d]")
                 }),
