@@ -539,6 +539,7 @@ def test_the_wiped_first_has_got_company_when_the_others_return(cluster, company
     assert all(node.address in told for node in [first, *new, *others]) and f"{leader.address} leads" in told, told
     expect_a_write(others[0])
     # The way back that the message names.
+    made.forget_client(first.address)
     for node in [first, *new]:
         node.kill()
         node.wipe()

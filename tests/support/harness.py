@@ -439,6 +439,11 @@ class Cluster:
             self.observed.add(addresses)
         return self.observer.call(op, name=addresses, **arguments)
 
+    def forget_client(self, addresses):
+        """Lets the next call with these addresses use a new client, which has used no cluster yet."""
+        self.observer.ok("client_close", name=addresses)
+        self.observed.discard(addresses)
+
     def is_up(self, node):
         """Whether its door is open, whatever it is behind it."""
         return self.observer.ok("connects", address=node.address)
@@ -452,8 +457,7 @@ class Cluster:
         reply = self.watch("leader", addresses)
         if addresses and reply.code == OK and reply.value not in addresses.split(","):
             # A client stays with a leader that is cut off for as long as that one claims to lead. A new one asks the list first.
-            self.observer.ok("client_close", name=addresses)
-            self.observed.discard(addresses)
+            self.forget_client(addresses)
         return next((node for node in self.nodes if reply.code == OK and node.address == reply.value), None)
 
     def members(self, addresses=None, seconds=20.0):
