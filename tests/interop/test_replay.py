@@ -5,13 +5,14 @@ from contextlib import ExitStack, closing
 import libdqlitepy
 import pytest
 
-from .mixed import start
-
 
 @pytest.mark.parametrize("leaders", ["theirs theirs", "theirs ours", "ours theirs"])
 def test_only_transactions_without_the_lock_are_replayed(place, leaders):
     first, second = leaders.split()
-    (node,) = start(place, first, voters=1)
+    # go-dqlite has no cluster id, so only a second member shows a client that the cluster is the same.
+    settings = {"options": {"voters": 1, "standbys": 0}} if first == "ours" else {}
+    node, _ = (place.start(first, **settings) for _ in range(2))
+    place.wait_for_roles(voters=1, spares=1)
     with ExitStack() as stack:
         options = {"addresses": node.address, "database": "a.db", "autocommit": True, "replay": True}
         reader, writer = (stack.enter_context(closing(libdqlitepy.connect(**options))) for _ in range(2))
