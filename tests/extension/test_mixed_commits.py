@@ -102,7 +102,7 @@ def run_round(cluster: Any, work: Path, databases: list[Database], chance: rando
             db = (
                 connect(work / it.name, timeout=60)
                 if extension
-                else cluster.connect(it.name, timeout=60, check_same_thread=False)
+                else cluster.connect(it.name, timeout=60, busy_timeout=50, check_same_thread=False)
             )
             connections.append(stack.enter_context(closing(db)))
             # The first write of a connection loads the schema, and so does not run behind others.
