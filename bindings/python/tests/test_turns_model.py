@@ -50,7 +50,9 @@ def failovers(cluster):
         yield told, numbers
         faults.result()
         failures_outside = sum(RoughRequest(SEED, number, []).fails_outside for number in told)
-        check(observer, told, cluster.status(cluster.leader())["term"] - term, CLIENTS, failures_outside)
+        # The leadership may have moved to an embedded node, which `cluster.leader` does not know.
+        leader = wait_until(lambda: cluster.watch("leader").value, 20, "a leader")
+        check(observer, told, cluster.watch("status", address=leader).ok()["term"] - term, CLIENTS, failures_outside)
 
 
 def in_threads(cluster, ask):
