@@ -10,7 +10,7 @@ from urllib.request import urlopen
 import pytest
 from support import PROGRAM, free_address, wait_until
 
-from .file_hosts import ANNOUNCED, active, script, start, stored_paths
+from .file_hosts import ANNOUNCED, active, script, start, stored_paths, tree
 from .hosts import execute
 
 as_root = pytest.mark.needs("root")
@@ -94,9 +94,10 @@ def test_files_that_a_volume_takes_along_stay_stored(host):
             file.write(b"x")
     script(host, "commit()")
     assert stored_paths(host) == ["media", "media/a", "media/c", "media/new", "media/new/b"]
-    script(host, "Path('media/a').touch(); commit(); os.remove('media/a'); Path('media/new').touch(); commit()")
+    assert sorted(tree(media)) == ["a", "c", "new", "new/b"] and "have been fetched" in host.log()
+    script(host, "import shutil; os.remove('media/a'); shutil.rmtree('media/new'); Path('media/new').touch(); commit()")
     assert stored_paths(host) == ["media", "media/c", "media/new"]
-    script(host, "os.remove('media/new'); os.rmdir('media'); commit()")
+    script(host, "import shutil; shutil.rmtree('media'); commit()")
     assert stored_paths(host) == []
 
 

@@ -18,6 +18,7 @@ use crate::file::tree::Directory;
 use crate::first_start::{FirstStart, forget_choices};
 use crate::follow::aside::Aside;
 use crate::follow::mirror::{Copies, follow, rescue, update};
+use crate::follow::switch::settle;
 use crate::local::replica::Replica;
 use crate::ordering::busy::{ORDERED, WATCHED};
 use crate::ordering::gate::{Gate, INACTIVE};
@@ -110,7 +111,9 @@ impl Files {
         self.gate.is_finishing.store(false, Ordering::SeqCst);
         self.gate.set_open(true);
         let tidy = Tidy::new(Arc::clone(&self.ask_leader));
-        self.work(writer.interrupt_handles(), move |replica| {
+        let mut interrupts = writer.interrupt_handles();
+        interrupts.push(lock(&self.replica).session.get_interrupt_handle());
+        self.work(interrupts, move |replica| {
             Active::new(replica, writer).run(tidy);
         })?;
         if self.gate.order.is_on() {
@@ -136,6 +139,7 @@ impl Files {
         if let Some(copies) = &mut *pending {
             rescue(replica, writer.state.writer, copies)?;
         }
+        settle(replica, pending.as_mut().unwrap_or(&mut Copies::new()))?;
         *pending = None;
         let (role, cluster) = (if replica.is_ordered() { ORDERED } else { WATCHED }, replica.cluster());
         let begun = lock(&self.gate.order.busy).begin(role, cluster, replica.index.inodes());
@@ -145,7 +149,6 @@ impl Files {
         }
         (replica.index.writer, replica.index.is_intact) = (writer.state.writer, true);
         replica.index.is_finished = false;
-        replica.index.volumes = replica.count_volumes();
         replica.index.set_patterns(&replica.selection.files.texts);
         replica.index.save();
         // Without this record, the host would set all edits aside after a power loss.

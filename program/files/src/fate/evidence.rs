@@ -9,7 +9,7 @@ pub(crate) enum FolderSign {
     /// The program's last instance has ended with `run`, and the host has not booted since.
     IsIntact,
     HasBooted,
-    /// The folder has at least one file, and all its volumes.
+    /// The folder has at least one file, and the same volumes.
     IsPresent,
     /// The mount has ordered the program's changes, and the cluster was storing them.
     WasStoring,
@@ -22,7 +22,7 @@ pub(crate) fn standing(sees: impl Fn(FolderSign) -> bool) -> Standing {
     use FolderSign::*;
     match sees(WasLastActive) {
         // Only a folder that is present can continue. One without any of its files was probably emptied by an operator, who
-        // expects the files back. A missing volume is no deletion either.
+        // expects the files back. A missing or replaced volume is no deletion either.
         true if sees(IsIntact) && sees(IsPresent) => Standing::Continues,
         true if sees(HasBooted) => Standing::Rebooted,
         true => Standing::Stopped,

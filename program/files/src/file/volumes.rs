@@ -1,16 +1,21 @@
 //! Notices file systems that are mounted in the folder. inotify reports neither that, nor the writes to them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStringExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
 
 use dqlitepy_folder::lock;
 use rustix::event::{PollFd, PollFlags, Timespec, epoll, poll};
+
+use crate::file::hash::term;
+use crate::file::tree::Directory;
 
 const TABLE: &str = "/proc/self/mountinfo";
 
@@ -46,6 +51,54 @@ impl Volumes {
         ) != Ok(0);
         flag
     }
+}
+
+/// Identifies what is visible at a mount point. It has no path, because the rename of a directory above it switches nothing.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Volume {
+    /// The inode of the directory that has the mount point, and the name in it.
+    pub(crate) point: (u64, OsString),
+    /// The device, the inode and the birth of the volume's root. The kernel reuses the numbers of devices and mounts.
+    root: (u64, u64, Option<Duration>),
+    mount: Option<u64>,
+    pub(crate) is_file: bool,
+}
+
+/// Volumes with their paths in the folder.
+pub(crate) type Mounted = BTreeMap<Volume, PathBuf>;
+
+impl Volume {
+    /// Returns None if the folder shows no volume at the path, as when another one covers it.
+    pub(crate) fn at(root: &Directory, path: &Path) -> Option<Self> {
+        let (place, _) = root.find(path).ok()??;
+        let flags = libc::O_PATH | libc::O_NOFOLLOW;
+        let file = File::options().read(true).custom_flags(flags).open(&place.path).ok()?;
+        let (found, above) = (file.metadata().ok()?, place.directory.0.metadata().ok()?);
+        let mount = mount_id(&file);
+        ((mount, found.dev()) != (mount_id(&place.directory.0), above.dev())).then(|| Self {
+            point: (above.ino(), path.file_name().unwrap_or_default().to_owned()),
+            root: (
+                found.dev(),
+                found.ino(),
+                dqlitepy_c_library::birth_at(&place.path, &found),
+            ),
+            mount,
+            is_file: found.is_file(),
+        })
+    }
+}
+
+/// `statx` has this number only since Linux 5.8.
+fn mount_id(file: &File) -> Option<u64> {
+    let text = fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd())).ok()?;
+    text.lines()
+        .find_map(|line| line.strip_prefix("mnt_id:")?.trim().parse().ok())
+}
+
+/// Returns 0 for no volumes. Leaves the ids of the mounts out, because each new container has other ones.
+pub(crate) fn fingerprint(volumes: &Mounted) -> u64 {
+    let hash = |it: &Volume| term(0, format!("{:?}", (&it.point, it.root)).as_bytes()).0 as u64;
+    volumes.keys().map(hash).fold(0, u64::wrapping_add)
 }
 
 /// Returns the mount points below a folder, relative to it.

@@ -37,10 +37,11 @@ impl Aside {
 }
 
 /// Creates the directories above the place that a path gets at this time. Also returns that place's path in the folder.
-pub(crate) fn prepare(root: &Directory, time: &str, path: &Path) -> io::Result<(Place, PathBuf)> {
+/// The place is on the volume of `near`, which is a directory above `path`.
+pub(crate) fn prepare(root: &Directory, time: &str, path: &Path, near: &Path) -> io::Result<(Place, PathBuf)> {
     let status = |path: &Path| root.open(path).ok()??.0.metadata().ok();
-    let device = parent(path).ancestors().find_map(status).map(|it| it.dev());
-    let above = parent(path).ancestors();
+    let device = near.ancestors().find_map(status).map(|it| it.dev());
+    let above = near.ancestors();
     let volume = above.filter(|it| status(it).map(|it| it.dev()) == device).last();
     let mut original = volume.unwrap_or(Path::new("")).to_owned();
     let inner = Path::new(ASIDE)

@@ -11,7 +11,7 @@ use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_folder::{Patterns, lock};
 
 use crate::fate::{Fate, Occasion, Standing};
-use crate::file::entry::Known;
+use crate::file::entry::{Entry, Known};
 use crate::file::selection::is_wanted;
 use crate::follow::observe;
 use crate::follow::placing::Placing;
@@ -52,10 +52,7 @@ pub(crate) fn follow(replica: &mut Replica) {
             let is_lasting = failures >= 2 && first_attempt.elapsed() >= PATIENCE && gate.problem().is_none();
             let is_due = |error: &Failure| is_lasting || (failures % 20 == 2 && !error.is_transient());
             match followed {
-                Ok(current) => {
-                    writer = Some(current);
-                    gate.set_problem(None);
-                }
+                Ok(current) => writer = Some(current),
                 Err(error) if is_due(&error) && replica.proceed().is_ok() => {
                     log::warn!("this host cannot take the program over at present: {error}");
                     gate.set_problem(Some(error.message));
@@ -65,6 +62,11 @@ pub(crate) fn follow(replica: &mut Replica) {
         }
         merge(&mut suspects, sift(replica));
         if failures == 0 {
+            let problem = replica.late_volume();
+            if let Some(problem) = problem.as_ref().filter(|_| problem != gate.problem()) {
+                log::warn!("this host cannot take the program over at present: {problem}");
+            }
+            gate.set_problem(problem);
             set_strays_aside(replica, &suspects);
         }
         // The notes of changes that are neither stored nor undone have to stay.
@@ -211,6 +213,8 @@ fn catch_up(replica: &mut Replica) -> Result<State> {
             unseen.remove(path);
             if known.is_none_or(|known| known.entry != entry) {
                 let placed = placing.place(path, entry, &change.beginning);
+                // A volume that came and went meanwhile may have got the file, and then no event follows.
+                mark(&mut placing.replica.watcher.changed, path.to_owned(), Look::Times);
                 note(&mut failure, placing.replica, path, placed)?;
             }
         }
@@ -305,7 +309,12 @@ pub(crate) fn rescue(replica: &mut Replica, writer: i64, copies: &mut Copies) ->
         let verdict = observe::fate(replica, standing, Occasion::Publish { has_moved }, path, local);
         endangered.extend((!matches!(verdict, Ok((Fate::Keep, _)))).then(|| (path.clone(), entry)));
     }
-    let mut placing = Placing::new(replica, standing);
+    keep_copies(replica, endangered, copies)
+}
+
+/// Sets these stored files aside, durably.
+pub(super) fn keep_copies(replica: &mut Replica, endangered: Vec<(PathBuf, Entry)>, copies: &mut Copies) -> Result<()> {
+    let mut placing = Placing::new(replica, Standing::Stopped);
     for (path, entry) in endangered {
         match placing.copy_aside(&path, &entry) {
             Ok(copy) => drop(copies.insert(path, copy)),

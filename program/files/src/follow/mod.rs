@@ -5,3 +5,4 @@ mod download;
 pub(crate) mod mirror;
 mod observe;
 mod placing;
+pub(crate) mod switch;

@@ -42,8 +42,8 @@ pub(crate) struct Index {
     pub(crate) is_intact: bool,
     /// The program has ended with all of its changes stored. So what the next `run` misses was not deleted by the program.
     pub(crate) is_finished: bool,
-    /// How many file systems were mounted in the folder while the program ran, at most.
-    pub(crate) volumes: u8,
+    /// The fingerprint of the volumes on which the program has last run.
+    pub(crate) volumes: u64,
     /// The folder may have lost writes in a boot, and has not been repaired yet.
     pub(crate) has_booted: bool,
     /// The paths whose files may not be on the disk, each with whether the running flush includes it (`checkpoint.rs`).
@@ -136,6 +136,14 @@ impl Index {
             .collect()
     }
 
+    /// Returns the entries at a path and below it, each directory before its content.
+    pub(crate) fn tree<'a>(&'a self, top: &'a Path) -> impl Iterator<Item = (Arc<Path>, Entry)> {
+        let later = self.entries.range::<Path, _>((Bound::Included(top), Bound::Unbounded));
+        later
+            .take_while(move |(path, _)| path.starts_with(top))
+            .map(|(path, known)| (Arc::clone(path), known.entry))
+    }
+
     pub(crate) fn names_of(&self, inode: u64) -> impl Iterator<Item = &Arc<Path>> {
         let first: (u64, Arc<Path>) = (inode, Path::new("").into());
         self.inodes
@@ -196,8 +204,7 @@ impl Index {
         self.log = log.or_else(|| self.rewrite().ok());
         let numbers = [origin, head, stamp, self.writer];
         let may_be_ahead = self.is_intact && !self.is_finished;
-        // The first eight bytes are unused.
-        let bytes = [&[0; 8][..], &[may_be_ahead.into(), self.volumes]].concat();
+        let bytes = [&self.volumes.to_le_bytes()[..], &[may_be_ahead.into(), 0]].concat();
         self.log.take_if(|log| {
             write(log, POSITION, &numbers, &bytes)
                 .and_then(|()| log.flush())
@@ -262,8 +269,9 @@ impl Index {
             }
             (POSITION, &[origin, head, stamp, writer]) => {
                 (self.position, self.writer) = (Position { origin, head, stamp }, writer);
-                let [.., is_intact, volumes]: [u8; 10] = bytes.try_into().unwrap_or_default();
-                (self.is_intact, self.volumes) = (is_intact == 1, volumes);
+                let [volumes @ .., is_intact, count]: [u8; 10] = bytes.try_into().unwrap_or_default();
+                // Earlier releases have only counted the volumes. A count matches no fingerprint.
+                (self.is_intact, self.volumes) = (is_intact == 1, u64::from_le_bytes(volumes) | u64::from(count));
             }
             (ENTRY, &[mode, user, group, modified, id, size, link, inode, changed]) => {
                 let (hash, path) = bytes.split_first_chunk::<32>()?;

@@ -56,6 +56,8 @@ pub(crate) struct Watcher {
     pub(crate) written: BTreeMap<PathBuf, bool>,
     /// Each with whether it is a file, whose events the kernel sends to the directory that it comes from.
     pub(crate) mount_points: Vec<(bool, PathBuf)>,
+    /// The watched directories whose file system has ended.
+    pub(crate) unmounted: Vec<PathBuf>,
     /// The directories beyond the kernel's limit of watches.
     unwatched: BTreeSet<PathBuf>,
     has_warned: bool,
@@ -123,6 +125,8 @@ impl Watcher {
             if flags.contains(ReadFlags::QUEUE_OVERFLOW) {
                 mark(&mut self.changed, PathBuf::new(), Look::Tree);
                 vacated.push(PathBuf::new());
+            } else if flags.contains(ReadFlags::UNMOUNT) {
+                self.unmounted.extend(self.directories.remove(&event.wd()));
             } else if flags.contains(ReadFlags::IGNORED) {
                 self.directories.remove(&event.wd());
             } else if let (Some(directory), Some(name)) = (self.directories.get(&event.wd()), event.file_name()) {
@@ -151,7 +155,7 @@ impl Watcher {
     }
 
     /// Ends the watches of a directory and of those below it.
-    fn unwatch(&mut self, gate: &Gate, path: &Path) {
+    pub(crate) fn unwatch(&mut self, gate: &Gate, path: &Path) {
         self.directories.retain(|watch, directory| {
             let is_below = directory.starts_with(path);
             if is_below {

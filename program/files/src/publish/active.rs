@@ -14,6 +14,8 @@ use dqlitepy_folder::{Event, lock};
 use crate::file::entry::Known;
 use crate::file::kinds::is_sqlite;
 use crate::file::tree::parent;
+use crate::follow::mirror::Copies;
+use crate::follow::switch::settle;
 use crate::local::replica::{Fault, Replica};
 use crate::local::watcher::{Look, Paths, mark, mark_all, merge};
 use crate::ordering::order::Pause;
@@ -37,7 +39,6 @@ const LARGE: u64 = 256 << 10;
 const REST: u32 = 10;
 /// How many files are checked at each tick, and at the end, for writes that cause no event.
 const AUDITED: [usize; 2] = [200, 5000];
-const LATE_VOLUME: &str = "it was mounted after run started, and with --mount a volume has to be there before";
 
 pub(crate) struct Active<'a> {
     replica: &'a mut Replica,
@@ -57,6 +58,8 @@ pub(crate) struct Active<'a> {
     hazards: Hazards,
     /// The rename that is on record.
     moving: Option<[String; 2]>,
+    /// The progress of `settle`, until it succeeds.
+    copies: Copies,
 }
 
 impl<'a> Active<'a> {
@@ -77,6 +80,7 @@ impl<'a> Active<'a> {
             audited: PathBuf::new(),
             hazards: Hazards::default(),
             moving: None,
+            copies: Copies::new(),
         }
     }
 
@@ -143,6 +147,9 @@ impl<'a> Active<'a> {
             }
             self.store_changes();
         }
+        while self.refusal.is_none() && !self.replica.switched.is_empty() {
+            self.store_changes();
+        }
         if self.refusal.is_none() && moving != self.moving {
             match self.writer.write(&|session| set_moving(session, moving.as_ref())) {
                 Ok(()) => self.moving = moving,
@@ -178,6 +185,15 @@ impl<'a> Active<'a> {
 
     /// With ordered files, this makes a cut: a round of all changes, during which the folder rests.
     fn store_changes(&mut self) {
+        if let Some(point) = self.replica.switched.first().cloned() {
+            // The file of this upload may no longer be in the folder.
+            self.replica.watcher.open.extend(self.background.take().map(|it| it.0));
+            let began = Instant::now();
+            if let Err(error) = settle(self.replica, &mut self.copies) {
+                return self.refuse(point, &error, began.elapsed());
+            }
+            self.copies.clear();
+        }
         let (gate, mut pause) = (Arc::clone(&self.replica.gate), None);
         if let Some(cut) = &mut self.cut {
             match gate.order.pause(|| self.replica.proceed()) {
@@ -195,7 +211,10 @@ impl<'a> Active<'a> {
         if let Some(cut) = &mut self.cut {
             // A cut includes the open files, so none is a hazard.
             self.replica.watcher.written.clear();
-            cut.end(&self.replica.index, self.refusal.is_none());
+            cut.end(
+                &self.replica.index,
+                self.refusal.is_none() && self.replica.switched.is_empty(),
+            );
         }
     }
 
@@ -208,7 +227,9 @@ impl<'a> Active<'a> {
             round.stage(path, Some(known));
             round.report.taken.insert(path.to_owned(), Look::Content);
         }
-        let stored = round.pursue(paths).and_then(|()| round.publish(pause));
+        let stored = round
+            .pursue(paths)
+            .and_then(|is_valid| is_valid.then(|| round.publish(pause)).transpose());
         let mut report = round.report;
         self.unreadable.append(&mut report.failed);
         if let Err(error) = stored {
@@ -221,6 +242,10 @@ impl<'a> Active<'a> {
                 .elapsed()
                 .saturating_sub(self.writer.waited.saturating_sub(waited));
             self.refuse(blamed.unwrap_or_default(), &error, spent);
+        } else if let Ok(None) = stored {
+            merge(&mut self.replica.watcher.changed, report.taken);
+            self.replica.watcher.open.extend(self.background.take().map(|it| it.0));
+            self.writer.discard();
         }
     }
 
@@ -244,9 +269,8 @@ impl<'a> Active<'a> {
     fn problem(&self) -> Option<String> {
         let refused = self.refusal.as_ref().map(|(reason, path, _)| (path, reason));
         let failed = refused.or(self.unreadable.first_key_value());
-        let unseen = self.replica.unseen_volume.as_ref().map(|path| (path, LATE_VOLUME));
-        let (path, reason) = failed.map(|(path, reason)| (path, reason.as_str())).or(unseen)?;
-        Some(format!("{} cannot be stored: {reason}", self.replica.display(path)))
+        let failed = failed.map(|(path, reason)| format!("{} cannot be stored: {reason}", self.replica.display(path)));
+        failed.or_else(|| self.replica.late_volume())
     }
 
     fn announce(&mut self, problem: Option<&String>, is_tick: bool) {

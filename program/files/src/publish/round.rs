@@ -14,7 +14,7 @@ use crate::file::kinds::{companions, is_sqlite};
 use crate::file::patch::CHUNK;
 use crate::file::tree::{Place, parent, parents};
 use crate::local::replica::{Attempt, Fault, Replica};
-use crate::local::watcher::{Look, Paths, mark, mark_all};
+use crate::local::watcher::{Look, Paths, mark, mark_all, merge};
 use crate::ordering::order::{Pause, file_id, shape};
 use crate::publish::cut::Cut;
 use crate::publish::suspects::Suspects;
@@ -79,24 +79,33 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// Sends the contents of these paths, and of those to which their files move meanwhile.
-    pub(crate) fn pursue(&mut self, mut paths: Paths) -> Result<()> {
+    /// Sends the contents of these paths, and of those to which their files move meanwhile. Returns false if the round must not
+    /// be published, because a volume has come or gone.
+    pub(crate) fn pursue(&mut self, mut paths: Paths) -> Result<bool> {
         for _ in 0..MOST_PURSUITS {
             self.examine_all(paths)?;
-            let missed = std::mem::take(&mut self.missed);
+            let (missed, has_new_table) = (
+                std::mem::take(&mut self.missed),
+                *self.replica.gate.volumes.has_changed(),
+            );
             let explains_miss = |vacated: &PathBuf| {
                 missed
                     .range(vacated.clone()..)
                     .next()
                     .is_some_and(|path| path.starts_with(vacated))
             };
-            if missed.is_empty() || !self.replica.drain().iter().any(explains_miss) {
-                self.spare_displaced();
-                return Ok(());
+            let has_escaped = (has_new_table || !missed.is_empty()) && self.replica.drain().iter().any(explains_miss);
+            if !self.replica.switched.is_empty() || !(has_escaped || has_new_table) {
+                return Ok(self.replica.switched.is_empty());
             }
-            paths = std::mem::take(&mut self.replica.watcher.changed);
+            // The round may have seen a volume that has come and gone since.
+            paths = if has_new_table { self.outdated() } else { Paths::new() };
+            if has_escaped {
+                merge(&mut paths, std::mem::take(&mut self.replica.watcher.changed));
+            }
         }
         self.examine_all(paths)?;
+        self.replica.drain();
         // A file that has escaped keeps its former name until a later round finds it.
         self.staged.retain(|path, known| {
             if known.is_none() {
@@ -104,20 +113,24 @@ impl<'a> Round<'a> {
             }
             known.is_some()
         });
-        Ok(())
+        Ok(self.replica.switched.is_empty())
     }
 
-    /// Withdraws the deletions of paths that a volume's mount or unmount has made vanish, unless their directory goes too. Call it
-    /// after `drain`, which notices such a volume.
-    fn spare_displaced(&mut self) {
-        let missing = self.staged.iter().filter(|it| it.1.is_none()).map(|it| it.0);
-        let displaced = Vec::from_iter(missing.filter(|it| self.replica.displaced.contains(*it)).cloned());
-        // A directory precedes its entries.
-        for path in displaced {
-            if self.known(parent(&path)).is_some_and(|it| it.entry.is_directory()) {
-                self.staged.remove(&path);
-            }
-        }
+    /// Returns the staged paths that now lead to another inode.
+    fn outdated(&self) -> Paths {
+        let inode = |path| {
+            self.replica
+                .root
+                .find(path)
+                .ok()
+                .flatten()
+                .map(|(_, found)| found.ino())
+        };
+        let outdated = self
+            .staged
+            .iter()
+            .filter(|(path, known)| known.map(|it| it.inode) != inode(path));
+        outdated.map(|(path, _)| (path.clone(), Look::Tree)).collect()
     }
 
     pub(crate) fn examine_all(&mut self, mut paths: Paths) -> Result<()> {
