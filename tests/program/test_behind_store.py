@@ -20,6 +20,11 @@ pytestmark = pytest.mark.usefixtures("isolated")
 
 ROWS = "SELECT count(*) FROM t"
 INSERT = "INSERT INTO t VALUES (1);"
+CAUSES = {
+    "set_back": "its data directory was set back",
+    "recovered": "its recovery has dropped them",
+    "replaced": "another cluster has continued its data",
+}
 
 
 def is_held(server: Server, *options: str, listed: str | None = None) -> bool:
@@ -49,11 +54,32 @@ def set_back(node: Cluster, store: str) -> None:
     stop_and_copy(node[1], Path("volume"), node[1].dir)
 
 
+def replace(node: Cluster, store: str, tmp_path: Path) -> None:
+    """Gives the store of the stopped node to a successor, which adds 20 rows."""
+    (tmp_path / "new").mkdir()
+    with servers(tmp_path / "new", 1, "--restore-from", store) as new:
+        sql(new, INSERT * 20)
+        ok("backup", new.list, store, "--take-over")
+
+
+def fall_behind(node: Cluster, store: str, tmp_path: Path, cause: str) -> None:
+    """Leaves the stopped node with 1 of the store's 21 rows. `cause` is one of CAUSES."""
+    if cause == "replaced":
+        sql(node, f"CREATE TABLE t(a); {INSERT}")
+        ok("backup", node.list, store)
+        assert node[1].stop() == 0
+        replace(node, store, tmp_path)
+    else:
+        set_back(node, store)
+    if cause == "recovered":
+        ok("recover", node[1].dir, "--yes")
+
+
 def stays_held_without_store(server: Server, folder: Folder, *options: str) -> None:
     """A store on a disk that is not mounted looks empty."""
     folder.root.rename("unmounted")
     assert is_held(server, *options)
-    assert "is now empty or fails" in server.log()
+    assert "now fails or lacks them" in server.log()
     assert server.stop() == 0
     shutil.rmtree(folder.root)
     Path("unmounted").rename(folder.root)
@@ -70,8 +96,12 @@ def test_a_volume_that_was_set_back_waits_for_a_decision(node: Cluster, folder: 
     ok(*advice(server, "extract"))
     assert Path("FOLDER/app.db").exists()
     stays_held_without_store(server, folder, *backup)
-    # Writes that make the log longer than the store's do not hide the loss.
+    server.serve()
+    wait_until(lambda: "does not start without --backup" in server.log() and not server.alive, 30, server.log)
+    # Writes that make the log longer than the store's do not hide the loss. An application with the library ignores the mark.
+    shutil.move(server.dir / "backup-behind", "mark")
     assert not is_held(server)
+    shutil.move("mark", server.dir / "backup-behind")
     sql(node, "CREATE TABLE t(a);" + INSERT * 40, "own.db")
     assert "that the cluster has lost" in fails("status", "--check", *backup, node.list)
     assert server.stop() == 0
@@ -127,17 +157,7 @@ def test_a_killed_container_does_not_serve_after_its_successor(folder: Folder, t
 @pytest.mark.parametrize("cause", ["another cluster has continued its data", "its recovery has dropped them"])
 def test_each_hold_outlasts_a_restart_without_the_store(node: Cluster, folder: Folder, tmp_path: Path, cause: str) -> None:
     server, backup = node[1], ("--backup", folder.name)
-    if "recovery" in cause:
-        set_back(node, folder.name)
-        ok("recover", server.dir, "--yes")
-    else:
-        sql(node, f"CREATE TABLE t(a); {INSERT}")
-        ok("backup", node.list, folder.name)
-        assert server.stop() == 0
-        (tmp_path / "new").mkdir()
-        with servers(tmp_path / "new", 1, "--restore-from", folder.name) as new:
-            sql(new, INSERT * 20)
-            ok("backup", new.list, folder.name, "--take-over")
+    fall_behind(node, folder.name, tmp_path, "recovered" if "recovery" in cause else "replaced")
     assert is_held(server, *backup)
     assert cause in server.log()
     assert server.stop() == 0
@@ -145,6 +165,82 @@ def test_each_hold_outlasts_a_restart_without_the_store(node: Cluster, folder: F
     assert is_held(server, *backup)
     ok("restore", node.list, folder.name, "--yes")
     assert sql(node, ROWS) == "21" and not (server.dir / "backup-behind").exists()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("evidence", ["foreign", "partial"])
+@pytest.mark.parametrize("cause", CAUSES)
+def test_only_the_awaited_store_ends_a_hold(node: Cluster, folder: Folder, tmp_path: Path, cause: str, evidence: str) -> None:
+    server, other = node[1], tmp_path / "other"
+    fall_behind(node, folder.name, tmp_path, cause)
+    assert is_held(server, "--backup", folder.name)
+    assert server.stop() == 0
+    if evidence == "foreign":
+        (tmp_path / "project").mkdir()
+        with servers(tmp_path / "project", 1) as project:
+            sql(project, "CREATE TABLE t(a)")
+            ok("backup", project.list, other)
+    else:
+        # The record of a descent would suffice to show a successor.
+        shutil.copytree(folder.root / "v2/.clusters", other / "v2/.clusters", ignore=shutil.ignore_patterns("*.descends"))
+    assert is_held(server, "--backup", str(other))
+    assert "now fails or lacks them" in server.log()
+    if evidence == "foreign":
+        assert server.stop() == 0
+        other = folder.root
+        assert is_held(server, "--backup", folder.name)
+    else:
+        shutil.copytree(folder.root, other, dirs_exist_ok=True)
+    server.wait_for_log(CAUSES[cause])
+    ok("restore", node.list, other, "--yes")
+    assert sql(node, ROWS) == "21" and not (server.dir / "backup-behind").exists()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("remedy", "rows"), [(("restore", "--yes"), 41), (("backup", "--take-over"), 1)], ids=["restore", "backup"])
+def test_one_command_ends_the_hold_of_a_node_that_was_set_back_and_replaced(
+    node: Cluster, folder: Folder, tmp_path: Path, remedy: tuple[str, str], rows: int
+) -> None:
+    set_back(node, folder.name)
+    replace(node, folder.name, tmp_path)
+    assert is_held(node[1], "--backup", folder.name)
+    ok(*remedy, node.list, folder.name)
+    assert sql(node, ROWS) == str(rows)
+    write_and_wait(node, folder, 1)
+    assert query_backup(folder, ROWS, "--database", "app.db") == [rows]
+
+
+@pytest.mark.long
+def test_a_recovery_of_a_held_node_neither_ends_nor_prolongs_the_hold(node: Cluster, folder: Folder, tmp_path: Path) -> None:
+    server, owners = node[1], tmp_path / "owners"
+    set_back(node, folder.name)
+    assert is_held(server, "--backup", folder.name)
+    assert server.stop() == 0
+    ok("recover", server.dir, "--yes")
+    shutil.copytree(folder.root / "v2/.clusters", owners / "v2/.clusters")
+    assert is_held(server, "--backup", str(owners))
+    assert server.stop() == 0
+    assert is_held(server, "--backup", folder.name)
+    ok("restore", node.list, folder.name, "--yes")
+    assert sql(node, ROWS) == "21"
+
+
+@pytest.mark.long
+def test_a_mark_that_cannot_be_written_is_reported_and_holds(node: Cluster, folder: Folder) -> None:
+    server, mark = node[1], node[1].dir / "backup-behind"
+    set_back(node, folder.name)
+    mark.symlink_to("missing/mark")
+    assert is_held(server, "--backup", folder.name)
+    assert "backup-behind cannot be written" in server.log()
+    mark.unlink()
+    wait_until(mark.exists, 30, server.log)
+    assert server.stop() == 0
+    # A full disk leaves an empty file.
+    mark.write_text("")
+    stays_held_without_store(server, folder, "--backup", folder.name)
+    assert is_held(server, "--backup", folder.name)
+    ok("restore", node.list, folder.name, "--yes")
+    assert sql(node, ROWS) == "21"
 
 
 def test_a_held_node_with_a_list_takes_no_members(node: Cluster, folder: Folder, address: str) -> None:

@@ -280,6 +280,9 @@ impl NodeBackup {
                 .filter(|_| self.is_alone() && self.first_start.is_some());
             successor::await_predecessor(&self.directory, job, limit, waiting)?;
         }
+        if self.job.is_none() && !self.has_other_members() {
+            behind::refuse_without_store(&self.directory)?;
+        }
         if let Some(job) = &self.job
             && !self.has_other_members()
             && let Ok(found) = dqlitepy::inspect_directory(&self.directory)

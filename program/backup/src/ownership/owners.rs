@@ -36,6 +36,9 @@ const HASH_BYTES: u64 = 16;
 /// Describes the newest backups of a lineage. Reading them is the job of the layer above.
 pub type Digest = fn(&dyn Store, &Succession) -> Result<Newest>;
 
+/// A generation, and the cluster that became the owner in it.
+pub type Claim = (u32, ClusterId);
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Event {
     /// The cluster became the owner, because the store had none, or as the heir of an owner that showed no sign of life.
@@ -297,6 +300,26 @@ impl Owners {
     pub fn awaits(&self, cluster: ClusterId) -> bool {
         self.records.iter().all(|it| it.cluster != cluster)
             && (self.descents.iter()).any(|it| (it.cluster, it.source) == (cluster, self.current()))
+    }
+
+    /// Returns the last claim of each of these clusters that has one.
+    pub fn last_claims(&self, clusters: &[ClusterId]) -> Vec<Claim> {
+        let claim = |cluster: &ClusterId| Some((self.last_claim(*cluster)?, *cluster));
+        clusters.iter().filter_map(claim).collect()
+    }
+
+    pub fn has_claim(&self, claim: Claim) -> bool {
+        self.claims().any(|it| (it.generation, it.cluster) == claim)
+    }
+
+    /// Whether `cluster` has taken the place of the owner that made this claim. A cluster without a claim of its own has done so if it
+    /// was restored from that owner or the current one, or if the operator has dismissed that owner.
+    pub fn has_superseded(&self, cluster: ClusterId, (generation, owner): Claim) -> bool {
+        let is_restore = |it: &Descent| it.cluster == cluster && [owner, self.current()].contains(&it.source);
+        match self.last_claim(cluster) {
+            Some(last) => last > generation,
+            None => self.descents.iter().any(is_restore) || self.dismissed.contains(&owner),
+        }
     }
 
     /// Whether another owner began with the data of this cluster.

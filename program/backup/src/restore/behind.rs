@@ -3,7 +3,7 @@
 //! The node writes no heartbeat and no record of an owner meanwhile, because a sign of life would make every later restore ask
 //! which cluster is meant.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::Path;
 use std::sync::mpsc::RecvTimeoutError;
 use std::sync::{Arc, mpsc};
@@ -13,6 +13,7 @@ use std::time::Duration;
 use dqlitepy_base::failure::{Failure, Result, quoted};
 use dqlitepy_common::threads::SpawnDetached;
 
+use super::awaited::{Awaited, MARK};
 use super::successor::Waiting;
 use crate::archive::digest;
 use crate::format::names::ClusterId;
@@ -22,16 +23,13 @@ use crate::ownership::heartbeat::{EXPIRY, last_heartbeat};
 use crate::ownership::owners::{Event, Owners};
 use crate::store::Store;
 use crate::writing::job::Job;
-use crate::writing::setback;
+use crate::writing::setback::{self, Latest};
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// A store that does not answer delays the start of a node with data by this much.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 /// A store that answers may need this long for the comparison, which lists every database.
 const COMPARE_WITHIN: Duration = Duration::from_secs(60);
-/// This file keeps the hold across a restart at which the store fails. It also marks the directory that the store's notes `Ahead`
-/// are about, because the right volume has the same cluster id.
-const WAS_BEHIND: &str = "backup-behind";
 
 /// Whose later writes the store has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,8 +40,20 @@ pub(crate) enum Behind {
     Recovered,
     /// Those of a cluster that began with the node's data.
     Replaced,
-    /// An earlier comparison has found later writes, and now the store fails or is empty.
+    /// An earlier comparison has found later writes, and now the store shows neither those nor a decision about them.
     Unconfirmed,
+}
+
+/// Fails if the directory's node is held. A node without a store could never learn of the operator's decision.
+pub fn refuse_without_store(directory: &str) -> Result<()> {
+    if Awaited::load(Path::new(directory)).is_none() {
+        return Ok(());
+    }
+    Err(Failure::new(format!(
+        "this node does not start without --backup, because its store had later writes at an earlier start. What to do: start it \
+         with that store, and follow the advice in its log. {}",
+        last_resort(&quoted(directory))
+    )))
 }
 
 /// Returns once the store is not ahead of the running node, or has never said so and does not answer in time. The node must hold
@@ -51,50 +61,54 @@ pub(crate) enum Behind {
 ///
 /// A replaced node fails after `patience`, because it needs a new directory. The others wait for ever, because a restore needs them.
 pub fn hold(job: &Arc<Job>, directory: &str, address: &str, patience: Duration, waiting: Waiting<'_>) -> Result<()> {
-    let (store, mark) = (job.target.store.name(), Path::new(directory).join(WAS_BEHIND));
-    let mut was_behind = mark.exists();
-    let comparing = format!("comparing this node with {store}");
-    let first = in_time(job, ANSWER_WITHIN, &|| true, |job| Owners::load(&*job.target.store)).and_then(|_| {
-        in_time(job, COMPARE_WITHIN, &|| waiting(&comparing), move |job| {
-            find(job, was_behind)
+    let (store, folder) = (job.target.store.name(), Path::new(directory));
+    let look = |awaited: Option<Awaited>, reason: &str| {
+        in_time(job, COMPARE_WITHIN, &|| waiting(reason), move |job| {
+            find(job, awaited.as_ref())
         })
-    });
-    let mut found = match first {
-        Ok(found) => found,
-        Err(failure) if was_behind => {
+    };
+    let mut saved = Awaited::load(folder);
+    let first = in_time(job, ANSWER_WITHIN, &|| true, |job| Owners::load(&*job.target.store))
+        .and_then(|_| look(saved.clone(), &format!("comparing this node with {store}")));
+    let mut found = match (first, &saved) {
+        (Ok(found), _) => found,
+        (Err(failure), Some(awaited)) => {
             log::warn!("{failure}");
-            Some(Behind::Unconfirmed)
+            Some((Behind::Unconfirmed, awaited.clone()))
         }
-        Err(failure) => {
+        (Err(failure), None) => {
             log::warn!("this node serves without knowing whether {store} has later writes: {failure}");
             return Ok(());
         }
     };
     let began = Moment::now();
-    while let Some(behind) = found {
+    while let Some((behind, awaited)) = found {
         let mut message = explain(behind, &quoted(directory), address, &quoted(store));
-        was_behind = true;
         // The next look tries the mark and the notes again, and a disk or a store that refuses them does not end the hold.
-        if !mark.exists() {
-            let _ = File::create(&mark).and_then(|_| File::open(directory)?.sync_all());
+        if saved.as_ref() != Some(&awaited) {
+            match awaited.save(folder) {
+                Ok(()) => saved = Some(awaited.clone()),
+                Err(error) => {
+                    message += &format!(". A restart may end this wait, because {MARK} cannot be written: {error}")
+                }
+            }
         }
         if behind == Behind::Replaced && began.elapsed() >= patience {
             return Err(Failure::new(message));
         }
-        if behind == Behind::SetBack && in_time(job, COMPARE_WITHIN, &|| waiting(&message), note_setback).is_err() {
+        let noted = awaited.clone();
+        let note = move |job: &Job| note_setback(job, behind, &noted);
+        if in_time(job, COMPARE_WITHIN, &|| waiting(&message), note).is_err() {
             message += ". Those commands end the wait only once this node can write to the store";
         }
         if !waiting(&message) {
             return Err(Failure::interrupted());
         }
         thread::sleep(LOOK_EVERY);
-        found = in_time(job, COMPARE_WITHIN, &|| waiting(&message), move |job| {
-            find(job, was_behind)
-        })
-        .unwrap_or(found);
+        found = look(Some(awaited.clone()), &message).unwrap_or(Some((behind, awaited)));
     }
-    // Ignore a failure: a mark that remains only makes the next start check the store's notes.
-    let _ = fs::remove_file(&mark);
+    // Ignore a failure: the next start finds the same decision in the store, and tries again.
+    let _ = fs::remove_file(folder.join(MARK));
     Ok(())
 }
 
@@ -117,40 +131,64 @@ fn in_time<T: Send + 'static>(
     }
 }
 
-/// Compares the node with the store's newest histories. `was_behind` tells whether an earlier look has found this directory
-/// behind. Otherwise the store's notes are about another directory, and are deleted if this one lacks nothing.
-pub(crate) fn find(job: &Job, was_behind: bool) -> Result<Option<Behind>> {
+/// Returns why the node has to wait, and what it awaits from now on. `awaited` comes from the previous look, if that has found
+/// this directory behind.
+pub(crate) fn find(job: &Job, awaited: Option<&Awaited>) -> Result<Option<(Behind, Awaited)>> {
     let (store, cluster) = (&*job.target.store, job.source.glance()?.cluster);
     let owners = Owners::load(store)?;
-    if was_behind && owners.all().is_empty() {
-        return Ok(Some(Behind::Unconfirmed));
+    let is_same_store = awaited.is_none_or(|it| it.claims.iter().all(|claim| owners.has_claim(*claim)));
+    if is_same_store && let Some((behind, lost)) = compare(job, &owners, cluster, awaited)? {
+        let claims = owners.last_claims(&[owners.current(), cluster]);
+        let histories = lost.into_iter().map(|it| (it.database, it.id)).collect();
+        let awaited = match awaited.filter(|it| behind == Behind::SetBack && !it.claims.is_empty()) {
+            Some(earlier) => earlier.clone().follow(histories),
+            None => Awaited { claims, histories },
+        };
+        return Ok(Some((behind, awaited)));
     }
-    if is_replaced(&owners, cluster) {
-        return Ok(Some(Behind::Replaced));
+    Ok(match awaited {
+        Some(it) if !(is_same_store && it.is_decided(store, &owners, cluster)?) => {
+            Some((Behind::Unconfirmed, it.clone()))
+        }
+        _ => None,
+    })
+}
+
+/// Compares the node with the store's newest histories, and returns the lost ones of a setback too. Without `awaited`, the store's
+/// notes are about another directory, and are deleted if this one lacks nothing.
+fn compare(
+    job: &Job,
+    owners: &Owners,
+    cluster: ClusterId,
+    awaited: Option<&Awaited>,
+) -> Result<Option<(Behind, Vec<Latest>)>> {
+    let store = &*job.target.store;
+    if is_replaced(owners, cluster) {
+        return Ok(Some((Behind::Replaced, Vec::new())));
     }
     // A recovered cluster that has had the store, or has run beside its owner, has served since.
     if !owners.all().contains(&cluster) && !owners.is_rival(cluster) {
         let sources = job.source.recovered_from()?;
         let continues_owner = sources.contains_key(&owners.current()) || owners.awaits(cluster);
-        if !continues_owner && sources.keys().any(|former| is_replaced(&owners, *former)) {
-            return Ok(Some(Behind::Replaced));
+        if !continues_owner && sources.keys().any(|former| is_replaced(owners, *former)) {
+            return Ok(Some((Behind::Replaced, Vec::new())));
         }
         let former = owners.ahead_of_recovery(store, &*job.source, cluster, digest::of_store)?;
-        return Ok((former == Some(owners.current())).then_some(Behind::Recovered));
+        return Ok((former == Some(owners.current())).then_some((Behind::Recovered, Vec::new())));
     }
-    let lost = lost_histories(job, &owners, cluster)?;
+    let lost = lost_histories(job, owners, cluster, awaited)?;
     let is_short = job
         .lone_start
         .get()
         .is_some_and(|(_, length)| lost.iter().any(|it| it.exceeds(*length)));
-    if !was_behind && !is_short {
+    if awaited.is_none() && !is_short {
         for history in &lost {
             // Ignore a failure. If the store forbids deletions, the outdated note misleads only `backup check`.
             let _ = store.delete(&Note::Ahead(history.id).path(&history.database));
         }
         return Ok(None);
     }
-    Ok((!lost.is_empty()).then_some(Behind::SetBack))
+    Ok((!lost.is_empty()).then_some((Behind::SetBack, lost)))
 }
 
 /// A former owner that still writes beside its heir shares the store, and neither of them is behind.
@@ -159,19 +197,24 @@ fn is_replaced(owners: &Owners, cluster: ClusterId) -> bool {
     owners.has_displaced(cluster) && owners.has_heir(cluster) && !shares
 }
 
-fn lost_histories(job: &Job, owners: &Owners, cluster: ClusterId) -> Result<Vec<setback::Latest>> {
+fn lost_histories(job: &Job, owners: &Owners, cluster: ClusterId, awaited: Option<&Awaited>) -> Result<Vec<Latest>> {
     let Some((_, length)) = job.lone_start.get() else {
         return Ok(Vec::new());
     };
     let mut latest = setback::latest(&*job.target.store, owners, cluster)?;
-    latest.retain(|it| it.is_ahead_of(*length));
+    let is_awaited = |id| awaited.is_some_and(|it| it.histories.iter().any(|(_, known)| *known == id));
+    latest.retain(|it| it.is_ahead_of(*length) || is_awaited(it.id));
     Ok(latest)
 }
 
-/// Records the setback in the store, because a restore or a run without `--backup` makes the log long enough to hide it.
-fn note_setback(job: &Job) -> Result<()> {
+/// Records a setback in the store, because the operator's decision settles only the histories with a note. A replaced node may have
+/// been set back too, and one decision has to settle both.
+pub(crate) fn note_setback(job: &Job, behind: Behind, awaited: &Awaited) -> Result<()> {
+    if !matches!(behind, Behind::SetBack | Behind::Replaced) {
+        return Ok(());
+    }
     let store = &*job.target.store;
-    let lost = lost_histories(job, &Owners::load(store)?, job.source.glance()?.cluster)?;
+    let lost = lost_histories(job, &Owners::load(store)?, job.source.glance()?.cluster, Some(awaited))?;
     let mut unnoted = lost.iter().filter(|it| !it.is_noted);
     unnoted.try_for_each(|it| Note::Ahead(it.id).write(store, &it.database))
 }
@@ -198,6 +241,10 @@ pub fn settle(store: &dyn Store, cluster: ClusterId, source: ClusterId, is_held:
     )))
 }
 
+fn last_resort(directory: &str) -> String {
+    format!("To serve without those writes, delete the file {MARK} in {directory} while the node is stopped")
+}
+
 /// Nothing proves that the store has all of the node's writes, so each remedy begins with saving them.
 fn explain(behind: Behind, directory: &str, address: &str, store: &str) -> String {
     let restore = format!("run `dqlitepy restore {address} {store}` while the node waits");
@@ -209,9 +256,9 @@ fn explain(behind: Behind, directory: &str, address: &str, store: &str) -> Strin
         Behind::Recovered => ("its recovery has dropped them", restore),
         Behind::Unconfirmed => {
             return format!(
-                "this node does not get ready: its store had later writes at an earlier start, and {store} is now empty or fails. \
-                 What to do: make that store available again. To serve without those writes, stop the node and delete the file \
-                 {WAS_BEHIND} in {directory}"
+                "this node does not get ready: its store had later writes at an earlier start, and {store} now fails or lacks them. \
+                 What to do: make that store available again, with all of its files. {}",
+                last_resort(directory)
             );
         }
         Behind::Replaced => (

@@ -1,6 +1,7 @@
 //! Chooses the states that a restore brings back, and fills a new cluster with them.
 
 pub mod ancestors;
+pub(crate) mod awaited;
 pub mod behind;
 pub mod files;
 pub mod first_start;

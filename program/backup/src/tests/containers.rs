@@ -1,6 +1,7 @@
 //! The model of lone nodes with the folder of `dqlitepy run`, whose backup is the only lasting copy: short jobs, lost
 //! hosts, deployments that overlap, databases that are replaced by a rename, and volumes that are set back.
 
+mod holds;
 mod moments;
 
 use std::cell::RefCell;
@@ -237,7 +238,7 @@ impl Model {
         self.stop();
         self.start_on_volume();
         assert_eq!(
-            behind::find(&self.node.job, false).unwrap(),
+            behind::find(&self.node.job, None).unwrap(),
             None,
             "a healthy node is held"
         );
@@ -321,7 +322,10 @@ impl Model {
         self.stop();
         let time = self.world.state().pass(1).wall;
         self.lost.push((self.name_at(path), time, self.value_at(path)));
+        let recovered = self.recovered_job(self.node.id, volume.index);
         self.world.state().clusters.insert(self.node.id, volume);
+        self.check_hold(&self.job_after_restart(), Behind::SetBack);
+        self.check_hold(&recovered, Behind::Recovered);
         self.start_on_volume();
         // The log may grow beyond its former length before the backup looks at it.
         (0..self.below(3)).for_each(|_| self.write(path));
@@ -335,18 +339,23 @@ impl Model {
             3..9 => self.replace(path),
             9..12 => self.purge(),
             12..14 => {
+                let (id, length) = (self.node.id, self.world.state().clusters[&self.node.id].index);
+                self.write(path);
                 self.stop();
                 let old = self.job_after_restart();
                 assert_eq!(
-                    behind::find(&old, false).unwrap(),
+                    behind::find(&old, None).unwrap(),
                     None,
                     "a node without a successor cannot return"
                 );
                 self.deploy();
                 self.write(path);
                 self.restart();
-                let found = behind::find(&old, false).unwrap();
-                assert_eq!(found, Some(Behind::Replaced), "a replaced node may serve its old data");
+                let set_back = job(&self.world, id);
+                set_back.lone_start.set((self.world.state().pass(0), length)).unwrap();
+                for job in [old, set_back, self.recovered_job(id, length)] {
+                    self.check_hold(&job, Behind::Replaced);
+                }
             }
             14..16 => {
                 self.supervisor = None;
