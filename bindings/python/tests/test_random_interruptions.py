@@ -215,6 +215,21 @@ def test_an_insert_is_entered_at_every_bytecode(connection, observer, inner):
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("inner", [insert, commit, rollback])
+def test_a_generated_batch_is_entered_at_every_bytecode(steps, connection, observer, inner):
+    parts = [(insert, "outer")] * 2
+    allowed = [on_sqlite3(([], [], False), False, [*parts[:at], (inner, "nested"), *parts[at:]])[1] for at in range(3)]
+    for number in itertools.count(1):
+        with at_bytecode(number, lambda: inner(connection, "nested")) as counted:
+            generated(connection, "outer")
+        if len(counted) < number:
+            break
+        assert (select(observer, None), select(connection, None), connection.in_transaction) in allowed, counted[number - 1]
+        connection.rollback()
+        observer.execute("DELETE FROM t")
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("outer", [select, abandon])
 def test_a_query_is_entered_at_every_bytecode(steps, connection, observer, outer):
     expected = outer(connection, "outer")

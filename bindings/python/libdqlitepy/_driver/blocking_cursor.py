@@ -134,9 +134,12 @@ class BlockingCursor(BaseCursor):
                 for parameters in sets:
                     if batch.failure:
                         break
-                    connection._batch = batch
-                    batch.statement.add_set(parameters)
+                    values = batch.statement.values(parameters)
+                    # Hide the batch while it changes, so that a signal handler's call sends no set that is not yet recorded.
+                    connection._batch = None
+                    batch.statement.add_set(values)
                     batch.has_unsent = True
+                    connection._batch = batch
             finally:
                 connection._batch = outer
         finally:
