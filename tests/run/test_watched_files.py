@@ -10,7 +10,7 @@ from urllib.request import urlopen
 import pytest
 from support import PROGRAM, free_address, wait_until
 
-from .file_hosts import ANNOUNCED, active, script, start, stored_paths, tree
+from .file_hosts import ANNOUNCED, active, script, start, stored_paths
 from .hosts import execute
 
 as_root = pytest.mark.needs("root")
@@ -70,14 +70,14 @@ def mounted(point, *source):
 @as_root
 def test_volumes_that_are_mounted_later_are_replicated(host, tmp_path):
     (host.folder / "my media").mkdir()
-    for path in (host.folder / "my media/hidden", host.folder / "settings", tmp_path / "outside"):
+    for path in (host.folder / "settings", tmp_path / "outside"):
         path.touch()
     active(start(host))
     with mounted(host.folder / "my media", "-t", "tmpfs", "none"):
         committing(host, "for name in ('my media/a', 'my media/b'): Path(name).write_text('x'); check(name)")
     with mounted(host.folder / "settings", "--bind", tmp_path / "outside"):
         committing(host, "for text in ('a', 'bb', 'ccc'): Path('settings').write_text(text); check('settings')")
-    assert stored_paths(host) == ["my media", "my media/a", "my media/b", "my media/hidden", "settings"]
+    assert stored_paths(host) == ["my media", "my media/a", "my media/b", "settings"]
 
 
 @as_root
@@ -94,10 +94,8 @@ def test_files_that_a_volume_takes_along_stay_stored(host):
             file.write(b"x")
     script(host, "commit()")
     assert stored_paths(host) == ["media", "media/a", "media/c", "media/new", "media/new/b"]
-    assert sorted(tree(media)) == ["a", "c", "new", "new/b"] and "have been fetched" in host.log()
-    script(host, "import shutil; os.remove('media/a'); shutil.rmtree('media/new'); Path('media/new').touch(); commit()")
-    assert stored_paths(host) == ["media", "media/c", "media/new"]
-    script(host, "import shutil; shutil.rmtree('media'); commit()")
+    assert not any(media.iterdir()) and "media is not replicated at present" in host.log()
+    script(host, "os.rmdir('media'); commit()")
     assert stored_paths(host) == []
 
 

@@ -18,7 +18,6 @@ use crate::file::tree::Directory;
 use crate::first_start::{FirstStart, forget_choices};
 use crate::follow::aside::Aside;
 use crate::follow::mirror::{Copies, follow, rescue, update};
-use crate::follow::switch::settle;
 use crate::local::replica::Replica;
 use crate::ordering::busy::{ORDERED, WATCHED};
 use crate::ordering::gate::{Gate, INACTIVE};
@@ -111,9 +110,7 @@ impl Files {
         self.gate.is_finishing.store(false, Ordering::SeqCst);
         self.gate.set_open(true);
         let tidy = Tidy::new(Arc::clone(&self.ask_leader));
-        let mut interrupts = writer.interrupt_handles();
-        interrupts.push(lock(&self.replica).session.get_interrupt_handle());
-        self.work(interrupts, move |replica| {
+        self.work(writer.interrupt_handles(), move |replica| {
             Active::new(replica, writer).run(tidy);
         })?;
         if self.gate.order.is_on() {
@@ -126,6 +123,10 @@ impl Files {
 
     fn take_over(&self, replica: &mut Replica, fence: &str) -> Result<Writer> {
         replica.state()?;
+        // Before the claim, so that the last active host stays that. A new folder has no suspended paths.
+        if !replica.has_lost_root() {
+            replica.require_volumes()?;
+        }
         let (mut writer, before) = Writer::claim(&replica.node, &self.gate, fence)?;
         // This host stays the last active one, also if one of the next steps fails.
         if replica.index.writer == before.writer {
@@ -139,7 +140,6 @@ impl Files {
         if let Some(copies) = &mut *pending {
             rescue(replica, writer.state.writer, copies)?;
         }
-        settle(replica, pending.as_mut().unwrap_or(&mut Copies::new()))?;
         *pending = None;
         let (role, cluster) = (if replica.is_ordered() { ORDERED } else { WATCHED }, replica.cluster());
         let begun = lock(&self.gate.order.busy).begin(role, cluster, replica.index.inodes());
@@ -149,6 +149,7 @@ impl Files {
         }
         (replica.index.writer, replica.index.is_intact) = (writer.state.writer, true);
         replica.index.is_finished = false;
+        replica.record_volumes();
         replica.index.set_patterns(&replica.selection.files.texts);
         replica.index.save();
         // Without this record, the host would set all edits aside after a power loss.

@@ -9,7 +9,7 @@ pub(crate) enum FolderSign {
     /// The program's last instance has ended with `run`, and the host has not booted since.
     IsIntact,
     HasBooted,
-    /// The folder has at least one file, and the same volumes.
+    /// The folder has at least one file, and its stored files are on the same volumes.
     IsPresent,
     /// The mount has ordered the program's changes, and the cluster was storing them.
     WasStoring,

@@ -58,8 +58,9 @@ impl Volumes {
 pub(crate) struct Volume {
     /// The inode of the directory that has the mount point, and the name in it.
     pub(crate) point: (u64, OsString),
-    /// The device, the inode and the birth of the volume's root. The kernel reuses the numbers of devices and mounts.
-    root: (u64, u64, Option<Duration>),
+    /// The device, the id of the file system, and the inode and the birth of the volume's root. The kernel reuses the numbers
+    /// of devices and mounts, and a copy of a disk has the same id.
+    root: (u64, u64, u64, Option<Duration>),
     mount: Option<u64>,
     pub(crate) is_file: bool,
 }
@@ -79,12 +80,26 @@ impl Volume {
             point: (above.ino(), path.file_name().unwrap_or_default().to_owned()),
             root: (
                 found.dev(),
+                rustix::fs::fstatvfs(&file).map_or(0, |it| it.f_fsid),
                 found.ino(),
                 dqlitepy_c_library::birth_at(&place.path, &found),
             ),
             mount,
             is_file: found.is_file(),
         })
+    }
+
+    /// Returns what stays the same if the volume is mounted there again.
+    pub(crate) fn identity(&self) -> Self {
+        Self {
+            mount: None,
+            ..self.clone()
+        }
+    }
+
+    /// Returns false if any other file system of this kind could have the same identity, as with many of FUSE.
+    pub(crate) fn is_recognizable(&self) -> bool {
+        !matches!(self.root, (_, 0, 0..=2, None))
     }
 }
 
@@ -95,10 +110,10 @@ fn mount_id(file: &File) -> Option<u64> {
         .find_map(|line| line.strip_prefix("mnt_id:")?.trim().parse().ok())
 }
 
-/// Returns 0 for no volumes. Leaves the ids of the mounts out, because each new container has other ones.
-pub(crate) fn fingerprint(volumes: &Mounted) -> u64 {
+/// Never returns 0. Leaves the ids of the mounts out, because each new container has other ones.
+pub(crate) fn fingerprint<'a>(volumes: impl Iterator<Item = &'a Volume>) -> u64 {
     let hash = |it: &Volume| term(0, format!("{:?}", (&it.point, it.root)).as_bytes()).0 as u64;
-    volumes.keys().map(hash).fold(0, u64::wrapping_add)
+    volumes.map(hash).fold(0, u64::wrapping_add).max(1)
 }
 
 /// Returns the mount points below a folder, relative to it.

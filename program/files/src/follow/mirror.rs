@@ -11,7 +11,7 @@ use dqlitepy_base::failure::{Failure, Result};
 use dqlitepy_folder::{Patterns, lock};
 
 use crate::fate::{Fate, Occasion, Standing};
-use crate::file::entry::{Entry, Known};
+use crate::file::entry::Known;
 use crate::file::selection::is_wanted;
 use crate::follow::observe;
 use crate::follow::placing::Placing;
@@ -53,6 +53,8 @@ pub(crate) fn follow(replica: &mut Replica) {
             let is_due = |error: &Failure| is_lasting || (failures % 20 == 2 && !error.is_transient());
             match followed {
                 Ok(current) => writer = Some(current),
+                // The host reports that at once, and examines the whole folder when the volume is back.
+                Err(_) if replica.mounts.suspends_any() => (failures, writer) = (0, None),
                 Err(error) if is_due(&error) && replica.proceed().is_ok() => {
                     log::warn!("this host cannot take the program over at present: {error}");
                     gate.set_problem(Some(error.message));
@@ -62,7 +64,9 @@ pub(crate) fn follow(replica: &mut Replica) {
         }
         merge(&mut suspects, sift(replica));
         if failures == 0 {
-            let problem = replica.late_volume();
+            let suspension = replica.require_volumes().err().map(|it| it.message);
+            writer = writer.filter(|_| suspension.is_none());
+            let problem = suspension.or_else(|| replica.volume_problem());
             if let Some(problem) = problem.as_ref().filter(|_| problem != gate.problem()) {
                 log::warn!("this host cannot take the program over at present: {problem}");
             }
@@ -74,7 +78,7 @@ pub(crate) fn follow(replica: &mut Replica) {
             replica.advance_checkpoints();
         }
         gate.sleep(PAUSE + RETRY * failures.min(10), false);
-        if replica.proceed().is_ok() && failures == 0 && !gate.has_news.load(Ordering::SeqCst) {
+        if replica.proceed().is_ok() && failures == 0 && writer.is_some() && !gate.has_news.load(Ordering::SeqCst) {
             gate.sleep(10 * RETRY, true);
         }
     }
@@ -84,7 +88,7 @@ pub(crate) fn follow(replica: &mut Replica) {
 /// Sets the files aside that have escaped their removal, because the folder had already moved their directory with its databases.
 fn set_strays_aside(replica: &mut Replica, suspects: &Paths) {
     let missed = std::mem::take(&mut replica.missed);
-    if missed.is_empty() {
+    if missed.is_empty() || replica.mounts.suspends_any() {
         return;
     }
     let mut placing = Placing::new(replica, Standing::Follows);
@@ -117,12 +121,13 @@ fn sift(replica: &mut Replica) -> Paths {
 }
 
 /// Keeps the first local error, so that one file does not hold up the others.
-fn note(first: &mut Option<Failure>, replica: &Replica, path: &Path, attempt: Attempt<()>) -> Result<()> {
+fn note(first: &mut Option<Failure>, replica: &mut Replica, path: &Path, attempt: Attempt<()>) -> Result<()> {
     match attempt {
         Err(Fault::Cluster(error)) => return Err(error),
         Err(Fault::Local(error)) if first.is_none() => *first = Some(replica.failed(path, &error)),
         _ => {}
     }
+    replica.require_volumes()?;
     replica.proceed()
 }
 
@@ -161,6 +166,7 @@ fn catch_up(replica: &mut Replica) -> Result<State> {
     if replica.has_lost_root() {
         replica.renew_root()?;
     }
+    replica.require_volumes()?;
     replica.renew_snapshot()?;
     let (state, from) = (replica.state()?, replica.index.position);
     replica.is_mutable = state.is_mutable;
@@ -196,6 +202,7 @@ fn catch_up(replica: &mut Replica) -> Result<State> {
         let changes = store::changes(&placing.replica.session, last, state.position.head, last >= from.head)?;
         let Some(end) = changes.last() else { break };
         last = end.id;
+        placing.replica.require_volumes()?;
         for change in changes {
             let (path, known) = (change.path.as_path(), placing.replica.index.get(&change.path));
             if !accepts(placing.replica, &change) {
@@ -221,6 +228,7 @@ fn catch_up(replica: &mut Replica) -> Result<State> {
         placing.replica.drain();
     }
     let after = store::state(&placing.replica.session)?;
+    placing.replica.require_volumes()?;
     for path in unseen.iter().rev() {
         // A later round may have replaced the entry before it was read.
         if after.position == state.position || store::mode(&placing.replica.session, path)?.is_none() {
@@ -243,6 +251,7 @@ fn reconcile(replica: &mut Replica, writer: i64) -> Result<()> {
     let paths = sift(replica);
     // They stay listed until the next look finds them in order, also after a failure.
     replica.watcher.changed.clone_from(&paths);
+    replica.require_volumes()?;
     let (standing, boot) = (observe::standing(replica, writer), observe::boot_time());
     replica.index.is_intact = standing == Standing::Continues;
     if replica.index.is_intact {
@@ -273,6 +282,7 @@ fn reconcile(replica: &mut Replica, writer: i64) -> Result<()> {
             .and_then(|()| busy.sync())
             .map_err(|error| replica.failed(Path::new(""), &error))?;
     }
+    replica.require_volumes()?;
     let (mut placing, mut failure) = (Placing::new(replica, standing), None);
     for path in undone {
         let done = match placing.replica.index.get(path) {
@@ -309,12 +319,7 @@ pub(crate) fn rescue(replica: &mut Replica, writer: i64, copies: &mut Copies) ->
         let verdict = observe::fate(replica, standing, Occasion::Publish { has_moved }, path, local);
         endangered.extend((!matches!(verdict, Ok((Fate::Keep, _)))).then(|| (path.clone(), entry)));
     }
-    keep_copies(replica, endangered, copies)
-}
-
-/// Sets these stored files aside, durably.
-pub(super) fn keep_copies(replica: &mut Replica, endangered: Vec<(PathBuf, Entry)>, copies: &mut Copies) -> Result<()> {
-    let mut placing = Placing::new(replica, Standing::Stopped);
+    let mut placing = Placing::new(replica, standing);
     for (path, entry) in endangered {
         match placing.copy_aside(&path, &entry) {
             Ok(copy) => drop(copies.insert(path, copy)),

@@ -5,4 +5,3 @@ mod download;
 pub(crate) mod mirror;
 mod observe;
 mod placing;
-pub(crate) mod switch;

@@ -12,7 +12,6 @@ use crate::fate::{Occasion, Standing, Verdict, decide};
 use crate::file::entry::{Known, SECOND, changed};
 use crate::file::kinds::is_sqlite;
 use crate::file::tree::{Place, parents};
-use crate::file::volumes::fingerprint;
 use crate::local::replica::{Replica, begins_with};
 use crate::ordering::busy::{ATTRIBUTES, ORDERED, WATCHED};
 use crate::ordering::order::shape;
@@ -30,7 +29,7 @@ pub(super) fn standing(replica: &Replica, writer: i64) -> Standing {
         FolderSign::HasBooted => index.has_booted,
         FolderSign::IsPresent => {
             let names = replica.root.list(Path::new("")).unwrap_or_default();
-            fingerprint(&replica.present_volumes()) == index.volumes && names.iter().any(|(name, _)| is_file(name))
+            !replica.mounts.are_others && names.iter().any(|(name, _)| is_file(name))
         }
         FolderSign::WasStoring => {
             let busy = lock(&replica.gate.order.busy);

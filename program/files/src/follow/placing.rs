@@ -24,7 +24,7 @@ use crate::follow::aside::{self, ASIDE};
 use crate::follow::download::{self, fetch};
 use crate::follow::observe::{self, Local};
 use crate::local::checkpoint::flush;
-use crate::local::replica::{Attempt, Fault, Replica};
+use crate::local::replica::{Attempt, Replica};
 use crate::local::watcher::{Look, mark};
 
 const MOST_LOGGED: usize = 20;
@@ -236,51 +236,15 @@ impl<'a> Placing<'a> {
         }
     }
 
-    /// Writes a stored entry unless the running program has taken its path or removed its directory. Returns false then.
-    pub(super) fn fill_in(&mut self, path: &Path, entry: &Entry) -> Attempt<bool> {
-        let Some(directory) = self.replica.root.open(parent(path))? else {
-            return Ok(false);
-        };
-        self.touch(parent(path), &directory)?;
-        let place = directory.place(path);
-        let write = || -> Attempt<u64> {
-            if entry.is_directory() {
-                DirBuilder::new().mode(0o700).create(&place.path)?;
-                set_attributes(&place.path, entry)?;
-                return Ok(fs::symlink_metadata(&place.path)?.ino());
-            }
-            let draft = self.link_or_draft(&place.directory, entry, &[], self.sibling(path, entry))?;
-            set_attributes(&draft, entry)?;
-            let inode = fs::symlink_metadata(&draft)?.ino();
-            draft.persist_noclobber(&place.path).map_err(io::Error::from)?;
-            Ok(inode)
-        };
-        let inode = match write() {
-            Err(Fault::Local(error)) if matches!(error.kind(), ErrorKind::AlreadyExists | ErrorKind::NotFound) => {
-                return Ok(false);
-            }
-            written => written?,
-        };
-        // The program may have changed the file already, so its ctime proves nothing.
-        self.replica.index.set(
-            path,
-            Some(Known {
-                inode,
-                ..Known::unplaced(*entry)
-            }),
-        );
-        Ok(true)
-    }
-
     /// Writes a stored file among those that are set aside, and returns its path there.
     pub(super) fn copy_aside(&mut self, path: &Path, entry: &Entry) -> Attempt<PathBuf> {
-        // A volume that has just come may soon go again, and would take the copy along.
-        let is_switched = path.ancestors().any(|it| self.replica.switched.contains(it));
-        let near = if is_switched { Path::new("") } else { parent(path) };
-        let (mut kept, mut target) = aside::prepare(&self.replica.root, &self.time, path, near)?;
-        if kept.status()?.is_some() {
-            (kept, target) = aside::prepare(&self.replica.root, &format!("{}-{}", self.time, now()), path, near)?;
-        }
+        // A foreign volume may soon go again, and would take the copy along.
+        let near = if self.replica.mounts.are_others {
+            Path::new("")
+        } else {
+            parent(path)
+        };
+        let (kept, target) = aside::prepare(&self.replica.root, &self.time, path, near)?;
         let draft = self.draft(&kept.directory, entry, io::empty())?;
         draft.persist(&kept.path).map_err(io::Error::from)?;
         set_attributes(&kept.path, entry)?;

@@ -42,8 +42,10 @@ pub(crate) struct Index {
     pub(crate) is_intact: bool,
     /// The program has ended with all of its changes stored. So what the next `run` misses was not deleted by the program.
     pub(crate) is_finished: bool,
-    /// The fingerprint of the volumes on which the program has last run.
+    /// The fingerprint of the volumes that had stored files when the program last ran here, or 0 in a file of 0.10.
     pub(crate) volumes: u64,
+    /// How many file systems were mounted in the folder then, at most. 0.10 knows only this number.
+    pub(crate) volume_count: u8,
     /// The folder may have lost writes in a boot, and has not been repaired yet.
     pub(crate) has_booted: bool,
     /// The paths whose files may not be on the disk, each with whether the running flush includes it (`checkpoint.rs`).
@@ -137,11 +139,11 @@ impl Index {
     }
 
     /// Returns the entries at a path and below it, each directory before its content.
-    pub(crate) fn tree<'a>(&'a self, top: &'a Path) -> impl Iterator<Item = (Arc<Path>, Entry)> {
+    pub(crate) fn tree<'a>(&'a self, top: &'a Path) -> impl Iterator<Item = (Arc<Path>, Known)> {
         let later = self.entries.range::<Path, _>((Bound::Included(top), Bound::Unbounded));
         later
             .take_while(move |(path, _)| path.starts_with(top))
-            .map(|(path, known)| (Arc::clone(path), known.entry))
+            .map(|(path, known)| (Arc::clone(path), *known))
     }
 
     pub(crate) fn names_of(&self, inode: u64) -> impl Iterator<Item = &Arc<Path>> {
@@ -204,7 +206,11 @@ impl Index {
         self.log = log.or_else(|| self.rewrite().ok());
         let numbers = [origin, head, stamp, self.writer];
         let may_be_ahead = self.is_intact && !self.is_finished;
-        let bytes = [&self.volumes.to_le_bytes()[..], &[may_be_ahead.into(), 0]].concat();
+        let bytes = [
+            &self.volumes.to_le_bytes()[..],
+            &[may_be_ahead.into(), self.volume_count],
+        ]
+        .concat();
         self.log.take_if(|log| {
             write(log, POSITION, &numbers, &bytes)
                 .and_then(|()| log.flush())
@@ -270,8 +276,8 @@ impl Index {
             (POSITION, &[origin, head, stamp, writer]) => {
                 (self.position, self.writer) = (Position { origin, head, stamp }, writer);
                 let [volumes @ .., is_intact, count]: [u8; 10] = bytes.try_into().unwrap_or_default();
-                // Earlier releases have only counted the volumes. A count matches no fingerprint.
-                (self.is_intact, self.volumes) = (is_intact == 1, u64::from_le_bytes(volumes) | u64::from(count));
+                self.is_intact = is_intact == 1;
+                (self.volumes, self.volume_count) = (u64::from_le_bytes(volumes), count);
             }
             (ENTRY, &[mode, user, group, modified, id, size, link, inode, changed]) => {
                 let (hash, path) = bytes.split_first_chunk::<32>()?;

@@ -3,4 +3,5 @@
 pub(crate) mod checkpoint;
 pub(crate) mod index;
 pub(crate) mod replica;
+pub(crate) mod suspension;
 pub(crate) mod watcher;

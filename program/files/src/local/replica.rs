@@ -16,16 +16,14 @@ use crate::file::entry::{Content, Entry, Known, SECOND, now};
 use crate::file::hash::{BLOCK, Blocks, Hasher, as_sum, term};
 use crate::file::kinds::{accompanies_database, is_placeholder, is_sqlite};
 use crate::file::selection::{Selection, is_wanted};
-use crate::file::tree::{Directory, Place, parents};
-use crate::file::volumes::{Mounted, Volume, mount_points, mounted_on_top};
+use crate::file::tree::{Directory, Place};
 use crate::local::checkpoint::Checkpoints;
 use crate::local::index::Index;
+use crate::local::suspension::Mounts;
 use crate::local::watcher::{Look, Paths, Watcher, mark, mark_all};
 use crate::ordering::busy::{Busy, WATCHED};
 use crate::ordering::gate::Gate;
 use crate::stored::store::{self, DATABASE, FORMAT, State};
-
-const LATE_VOLUME: &str = "it was mounted after run started, and with --mount a volume has to be there before";
 
 /// Why the work on one path has failed.
 pub(crate) enum Fault {
@@ -69,13 +67,7 @@ pub(crate) struct Replica {
     /// The database had format 2 when its changes were last applied.
     pub(crate) is_mutable: bool,
     pub(crate) is_mounted: bool,
-    /// A volume that lies on top of the mount, so that this host sees none of its files.
-    unseen_volume: Option<PathBuf>,
-    /// The volumes in the folder at the last look.
-    pub(crate) volumes: Mounted,
-    /// The paths at which a volume has come or gone, none of them below another. What differs there is not the program's
-    /// work, so no round is published until `settle` has emptied this set.
-    pub(crate) switched: BTreeSet<PathBuf>,
+    pub(crate) mounts: Mounts,
     /// When this process began to change the folder, in nanoseconds since 1970.
     pub(crate) started: i64,
     pub(crate) checkpoints: Checkpoints,
@@ -101,10 +93,7 @@ impl Replica {
         *lock(&gate.order.busy) = busy;
         let mut watcher = Watcher::default();
         watcher.restart(&gate);
-        let (root, selection) = (Directory(root), selection.reaching(rule));
-        Ok(Self {
-            volumes: find_volumes(&root, &selection, &mount_points(&selection.root)),
-            switched: BTreeSet::new(),
+        let mut replica = Self {
             node: Arc::clone(node),
             session,
             databases: None,
@@ -112,18 +101,20 @@ impl Replica {
             watcher,
             rejected: BTreeSet::new(),
             missed: BTreeSet::new(),
-            root,
+            root: Directory(root),
             root_path: rule.root.clone(),
             gate,
-            selection,
+            selection: selection.reaching(rule),
             is_complete: false,
             is_mutable: false,
             // The clock of file times may lag by a tick.
             started: now() - SECOND / 100,
             is_mounted: rule.root != rule.shown,
-            unseen_volume: None,
+            mounts: Mounts::default(),
             checkpoints: Checkpoints::default(),
-        })
+        };
+        replica.accept_volumes();
+        Ok(replica)
     }
 
     pub(crate) fn state(&self) -> Result<State> {
@@ -147,16 +138,6 @@ impl Replica {
     pub(crate) fn cluster(&self) -> u64 {
         let id = self.node.status().ok().and_then(|status| status.cluster_id);
         term(0, id.unwrap_or_default().as_bytes()).0 as u64
-    }
-
-    pub(crate) fn present_volumes(&self) -> Mounted {
-        find_volumes(&self.root, &self.selection, &mount_points(&self.selection.root))
-    }
-
-    /// Returns the problem of a volume that lies on top of the mount.
-    pub(crate) fn late_volume(&self) -> Option<String> {
-        let path = self.display(self.unseen_volume.as_ref()?);
-        Some(format!("{path} cannot be stored: {LATE_VOLUME}"))
     }
 
     pub(crate) fn is_ordered(&self) -> bool {
@@ -188,6 +169,8 @@ impl Replica {
         let opened = std::fs::create_dir_all(&self.root_path).and_then(|()| File::open(&self.root_path));
         self.root = Directory(opened.map_err(|error| self.failed(Path::new(""), &error))?);
         self.index.writer = 0;
+        self.accept_volumes();
+        *self.gate.volumes.has_changed() = true;
         self.watcher.restart(&self.gate);
         Ok(())
     }
@@ -220,53 +203,8 @@ impl Replica {
         // The flag is taken first, so that a change of the table raises it again if its events come too late for this call.
         let has_changed = std::mem::take(&mut *self.gate.volumes.has_changed());
         let mut vacated = self.watcher.drain(&self.gate, &self.selection, &self.index);
-        let mut points = BTreeSet::from_iter(std::mem::take(&mut self.watcher.unmounted));
-        if has_changed {
-            points.extend(self.compare_volumes());
-        }
-        let is_outermost = |point: &&PathBuf| !parents(point).any(|above| points.contains(above));
-        for point in points.iter().filter(is_outermost) {
-            self.note_switch(point);
-            vacated.push(point.clone());
-        }
+        self.follow_volumes(has_changed, &mut vacated);
         vacated
-    }
-
-    /// Returns the paths at which a volume has come or gone since the last call.
-    fn compare_volumes(&mut self) -> Vec<PathBuf> {
-        if self.is_mounted {
-            let mut volumes = mounted_on_top(&self.selection.root).into_iter();
-            self.unseen_volume = volumes.find(|path| path.as_os_str().is_empty() || !self.selection.excludes(path));
-        }
-        let listed = mount_points(&self.selection.root);
-        let former = std::mem::replace(&mut self.volumes, find_volumes(&self.root, &self.selection, &listed));
-        // The kernel does not report a rename above a mount point, which may just have hidden a volume from the search.
-        *self.gate.volumes.has_changed() |= listed != mount_points(&self.selection.root);
-        self.watcher.mount_points = Vec::from_iter(self.volumes.iter().map(|(it, path)| (it.is_file, path.clone())));
-        let gone = former.iter().filter(|it| !self.volumes.contains_key(it.0));
-        let new = self.volumes.iter().filter(|it| !former.contains_key(it.0));
-        let mut points = Vec::new();
-        for (volume, path) in gone.chain(new) {
-            // After such a rename, the stored files are below another path.
-            let (above, name) = &volume.point;
-            points.extend(self.index.names_of(*above).map(|it| it.join(name)));
-            points.push(path.clone());
-        }
-        points
-    }
-
-    /// Forgets the watches and the inodes at a path and below it, because they belong to another file system.
-    fn note_switch(&mut self, point: &Path) {
-        self.watcher.unwatch(&self.gate, point);
-        // A bind mount shares its watches with its source, which may be anywhere in the folder.
-        mark(&mut self.watcher.changed, PathBuf::new(), Look::Tree);
-        for (path, entry) in Vec::from_iter(self.index.tree(point)) {
-            self.index.set(&path, Some(Known::unplaced(entry)));
-        }
-        if !point.ancestors().any(|above| self.switched.contains(above)) {
-            self.switched.retain(|other| !other.starts_with(point));
-            self.switched.insert(point.to_owned());
-        }
     }
 
     /// A stored path stays replicated if the patterns of `--files` change, so that no host gets an outdated copy.
@@ -366,13 +304,6 @@ impl Replica {
         }
         begins_with(place, found, &entry.content)
     }
-}
-
-fn find_volumes(root: &Directory, selection: &Selection, points: &BTreeSet<PathBuf>) -> Mounted {
-    let points = points.iter().filter(|path| !selection.excludes(path));
-    points
-        .filter_map(|path| Some((Volume::at(root, path)?, path.clone())))
-        .collect()
 }
 
 /// Returns whether the first bytes of a file or link are `content`. The file must be at least as long as `content`.

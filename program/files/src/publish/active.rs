@@ -14,9 +14,8 @@ use dqlitepy_folder::{Event, lock};
 use crate::file::entry::Known;
 use crate::file::kinds::is_sqlite;
 use crate::file::tree::parent;
-use crate::follow::mirror::Copies;
-use crate::follow::switch::settle;
 use crate::local::replica::{Fault, Replica};
+use crate::local::suspension::SUSPENDED;
 use crate::local::watcher::{Look, Paths, mark, mark_all, merge};
 use crate::ordering::order::Pause;
 use crate::ordering::turns::{Flow, Turns};
@@ -58,8 +57,6 @@ pub(crate) struct Active<'a> {
     hazards: Hazards,
     /// The rename that is on record.
     moving: Option<[String; 2]>,
-    /// The progress of `settle`, until it succeeds.
-    copies: Copies,
 }
 
 impl<'a> Active<'a> {
@@ -80,7 +77,6 @@ impl<'a> Active<'a> {
             audited: PathBuf::new(),
             hazards: Hazards::default(),
             moving: None,
-            copies: Copies::new(),
         }
     }
 
@@ -147,7 +143,7 @@ impl<'a> Active<'a> {
             }
             self.store_changes();
         }
-        while self.refusal.is_none() && !self.replica.switched.is_empty() {
+        while self.refusal.is_none() && self.replica.mounts.has_switched {
             self.store_changes();
         }
         if self.refusal.is_none() && moving != self.moving {
@@ -185,14 +181,9 @@ impl<'a> Active<'a> {
 
     /// With ordered files, this makes a cut: a round of all changes, during which the folder rests.
     fn store_changes(&mut self) {
-        if let Some(point) = self.replica.switched.first().cloned() {
+        if std::mem::take(&mut self.replica.mounts.has_switched) {
             // The file of this upload may no longer be in the folder.
             self.replica.watcher.open.extend(self.background.take().map(|it| it.0));
-            let began = Instant::now();
-            if let Err(error) = settle(self.replica, &mut self.copies) {
-                return self.refuse(point, &error, began.elapsed());
-            }
-            self.copies.clear();
         }
         let (gate, mut pause) = (Arc::clone(&self.replica.gate), None);
         if let Some(cut) = &mut self.cut {
@@ -213,7 +204,7 @@ impl<'a> Active<'a> {
             self.replica.watcher.written.clear();
             cut.end(
                 &self.replica.index,
-                self.refusal.is_none() && self.replica.switched.is_empty(),
+                self.refusal.is_none() && !self.replica.mounts.has_switched,
             );
         }
     }
@@ -270,13 +261,16 @@ impl<'a> Active<'a> {
         let refused = self.refusal.as_ref().map(|(reason, path, _)| (path, reason));
         let failed = refused.or(self.unreadable.first_key_value());
         let failed = failed.map(|(path, reason)| format!("{} cannot be stored: {reason}", self.replica.display(path)));
-        failed.or_else(|| self.replica.late_volume())
+        failed.or_else(|| self.replica.volume_problem())
     }
 
     fn announce(&mut self, problem: Option<&String>, is_tick: bool) {
         let is_new = self.logged.as_ref() != problem;
         match problem {
             _ if !is_new => {}
+            Some(problem) if problem.contains(SUSPENDED) => {
+                log::warn!("{problem}. The program's commits fail meanwhile")
+            }
             Some(problem) => log::warn!(
                 "{problem}. The program's commits fail meanwhile. What to do: correct that, remove the file, or leave it out with --except"
             ),

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::Metadata;
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -14,6 +15,7 @@ use crate::file::kinds::{companions, is_sqlite};
 use crate::file::patch::CHUNK;
 use crate::file::tree::{Place, parent, parents};
 use crate::local::replica::{Attempt, Fault, Replica};
+use crate::local::suspension::SUSPENDED;
 use crate::local::watcher::{Look, Paths, mark, mark_all, merge};
 use crate::ordering::order::{Pause, file_id, shape};
 use crate::publish::cut::Cut;
@@ -95,8 +97,8 @@ impl<'a> Round<'a> {
                     .is_some_and(|path| path.starts_with(vacated))
             };
             let has_escaped = (has_new_table || !missed.is_empty()) && self.replica.drain().iter().any(explains_miss);
-            if !self.replica.switched.is_empty() || !(has_escaped || has_new_table) {
-                return Ok(self.replica.switched.is_empty());
+            if self.replica.mounts.has_switched || !(has_escaped || has_new_table) {
+                return Ok(!self.replica.mounts.has_switched);
             }
             // The round may have seen a volume that has come and gone since.
             paths = if has_new_table { self.outdated() } else { Paths::new() };
@@ -113,7 +115,7 @@ impl<'a> Round<'a> {
             }
             known.is_some()
         });
-        Ok(self.replica.switched.is_empty())
+        Ok(!self.replica.mounts.has_switched)
     }
 
     /// Returns the staged paths that now lead to another inode.
@@ -175,6 +177,9 @@ impl<'a> Round<'a> {
     }
 
     fn examine(&mut self, path: &Path, look: Look) -> Attempt<()> {
+        if self.replica.mounts.suspends(path) {
+            return Ok(());
+        }
         if !self.replica.covers(path) {
             // A directory may have taken wanted files along.
             if look == Look::Tree && matches!(self.replica.root.find(path), Ok(None)) {
@@ -183,6 +188,11 @@ impl<'a> Round<'a> {
             return Ok(());
         }
         let (before, found) = (self.known(path), self.replica.root.find(path)?);
+        // The stored files of a suspended path keep their directories.
+        let is_directory = found.as_ref().is_some_and(|(_, found)| found.is_dir());
+        if !is_directory && self.replica.mounts.suspended().any(|point| point.starts_with(path)) {
+            return found.map_or(Ok(()), |_| Err(io::Error::other(SUSPENDED).into()));
+        }
         let mut is_database = false;
         if let Some((place, found)) = &found
             && (look != Look::Times || !before.is_some_and(|it| it.is_unchanged(found)))
@@ -443,7 +453,8 @@ impl<'a> Round<'a> {
             std::mem::take(&mut self.staged)
                 .into_iter()
                 .for_each(|(path, known)| index.set(&path, known));
-            index.save();
+            self.replica.index.volumes = self.replica.fingerprint();
+            self.replica.index.save();
         }
         Ok(())
     }
