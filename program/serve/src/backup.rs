@@ -340,7 +340,7 @@ impl NodeBackup {
             completed?;
         }
         if let Some(job) = self.job.as_ref().filter(|_| self.resumes_alone) {
-            let held = behind::hold(job, &self.directory, &self.address, patience, waiting);
+            let held = behind::hold(job, &self.directory, patience, waiting);
             if is_stopping() {
                 return Ok(false);
             }

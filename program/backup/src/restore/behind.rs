@@ -60,7 +60,7 @@ pub fn refuse_without_store(directory: &str) -> Result<()> {
 /// its clients back.
 ///
 /// A replaced node fails after `patience`, because it needs a new directory. The others wait for ever, because a restore needs them.
-pub fn hold(job: &Arc<Job>, directory: &str, address: &str, patience: Duration, waiting: Waiting<'_>) -> Result<()> {
+pub fn hold(job: &Arc<Job>, directory: &str, patience: Duration, waiting: Waiting<'_>) -> Result<()> {
     let (store, folder) = (job.target.store.name(), Path::new(directory));
     let look = |awaited: Option<Awaited>, reason: &str| {
         in_time(job, COMPARE_WITHIN, &|| waiting(reason), move |job| {
@@ -83,7 +83,7 @@ pub fn hold(job: &Arc<Job>, directory: &str, address: &str, patience: Duration, 
     };
     let began = Moment::now();
     while let Some((behind, awaited)) = found {
-        let mut message = explain(behind, &quoted(directory), address, &quoted(store));
+        let mut message = explain(behind, &quoted(directory), &quoted(store));
         // The next look tries the mark and the notes again, and a disk or a store that refuses them does not end the hold.
         if saved.as_ref() != Some(&awaited) {
             match awaited.save(folder) {
@@ -245,9 +245,10 @@ fn last_resort(directory: &str) -> String {
     format!("To serve without those writes, delete the file {MARK} in {directory} while the node is stopped")
 }
 
-/// Nothing proves that the store has all of the node's writes, so each remedy begins with saving them.
-fn explain(behind: Behind, directory: &str, address: &str, store: &str) -> String {
-    let restore = format!("run `dqlitepy restore {address} {store}` while the node waits");
+/// Nothing proves that the store has all of the node's writes, so each remedy begins with saving them. The commands name the
+/// directory, because an address would need the certificate too.
+fn explain(behind: Behind, directory: &str, store: &str) -> String {
+    let restore = format!("run `dqlitepy restore {directory} {store}` while the node waits");
     let (cause, remedy) = match behind {
         Behind::SetBack => (
             "its data directory was set back, or a copy of it has continued",
@@ -269,7 +270,7 @@ fn explain(behind: Behind, directory: &str, address: &str, store: &str) -> Strin
     format!(
         "this node does not get ready: {store} has later writes, because {cause}. What to do: if the node may have writes that \
          the store lacks, first stop it and save them with `dqlitepy extract {directory} FOLDER`. To get the store's writes, \
-         {remedy}. To serve without them, as after a deliberate return or a staging copy, run `dqlitepy backup {address} {store} \
+         {remedy}. To serve without them, as after a deliberate return or a staging copy, run `dqlitepy backup {directory} {store} \
          --take-over` while the node waits"
     )
 }
