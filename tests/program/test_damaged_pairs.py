@@ -253,6 +253,12 @@ def test_every_pair(trial_of, mode, size, part):
     check_all(trial, trial.pairs()[part::6])
 
 
+@pytest.mark.long
+def test_no_unreadable_file_prevents_the_new_start_after_a_total_loss(trial_of):
+    trial = trial_of("packed")
+    check_all(trial, [{name: "unreadable", "pages": "missing"} for name in trial.names if name != "pages"])
+
+
 LOST_EVIDENCE = [
     {"manifest": "missing"},
     {".probe": "missing"},

@@ -194,7 +194,9 @@ impl<'a> Repair<'a> {
         }
         if salvage.reach == 0 {
             let others = ["info.yaml", "cluster.yaml", "cluster.yaml.copy", "pages"];
-            self.set_aside(&[&self.raft_files[..], &others].concat());
+            // A first start fails if it cannot read these, and it writes them anew.
+            let derived = ["cluster-id.copy", "like-indexes"];
+            self.set_aside(&[&self.raft_files[..], &others, &derived].concat());
             return format!(
                 "No other member has the data, and the node can load none of it. First save what is intact with dqlitepy \
                  extract. Then restore the directory from a copy. Or run the \
