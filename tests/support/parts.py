@@ -33,6 +33,7 @@ PARTS = {
     "backups": Part(
         "backups, restores and changed rows", cases=r"tests/program/test_(backup|restore|store|undo|applied|change)", workers=4
     ),
+    "damage": Part("each pair of damaged files in a data directory", cases="tests/program/test_damaged_pairs"),
     "program": Part("the other commands", cases="tests/program/", workers=4),
     "http": Part("SQL over HTTP", cases="tests/hrana/", workers=4),
     "node": Part("the npm package, with bundlers and test runners", cases="bindings/node/"),
