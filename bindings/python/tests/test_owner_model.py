@@ -22,7 +22,7 @@ from support.seeds import chosen_seed
 
 import libdqlitepy as db
 from libdqlitepy import aio
-from libdqlitepy._turns import line, rules
+from libdqlitepy._turns import empty, line, rules
 
 REQUESTS, CALLERS = int(os.environ.get("DQLITEPY_TEST_REQUESTS", "240")), 6
 SCHEMA = "CREATE TABLE part (request NOT NULL); CREATE TABLE counter AS SELECT 0 AS n"
@@ -36,6 +36,13 @@ FAULTS = ["first", "constraint", "conflict", "exception", *[None] * 5]
 @pytest.fixture(autouse=True)
 def scripts_roll_back():
     warnings.filterwarnings("ignore", "a transaction was rolled back .* in executescript")
+
+
+@pytest.fixture(autouse=True)
+def long_grace(monkeypatch):
+    """Each caller rolls back after its failure. A stalled one would otherwise lose its empty transaction to the next."""
+    monkeypatch.setattr(empty, "_GRACE_S", 60)
+    monkeypatch.setattr(empty, "_GRACE_AFTER_READ_S", 60)
 
 
 class PlannedError(Exception):
