@@ -124,6 +124,47 @@ def test_a_disk_with_the_same_inodes_on_top_of_another_deletes_nothing(host, tmp
     assert committed(host) == before and not set_aside(host)
 
 
+@pytest.mark.needs("mkfs.ext4")
+@pytest.mark.parametrize("name", ["a", "new"])
+def test_an_earlier_snapshot_of_a_disk_does_not_count_as_its_return(host, tmp_path, name):
+    disk, snapshot = tmp_path / "disk.img", tmp_path / "snapshot.img"
+    execute("mkfs.ext4", "-q", "-d", write(tmp_path / "files", {"a": "old"}), disk, "8M")
+    shutil.copy(disk, snapshot)
+    wait_until(lambda: time.time() > disk.stat().st_mtime + 1, 10, "a later second than that of mkfs")
+    device = execute("losetup", "--find", "--show", disk).stdout.strip()
+    try:
+        mount(host.folder / "m", device)
+        active(start(host))
+        write(host.folder, {f"m/{name}": "later"})
+        before = committed(host)
+        execute("umount", host.folder / "m")
+        assert committed(host) == before
+        shutil.copy(device, disk_content := tmp_path / "later.img")
+        for image, commit in (snapshot, refused), (disk_content, committed):
+            execute("dd", f"if={image}", f"of={device}", "bs=1M", "conv=fsync")
+            mount(host.folder / "m", device)
+            assert commit(host) == before
+            execute("umount", host.folder / "m")
+            assert committed(host) == before
+    finally:
+        execute("losetup", "--detach", device)
+
+
+@pytest.mark.needs("mkfs.ext4")
+def test_a_disk_under_another_device_continues_after_a_kill(host, tmp_path):
+    execute("mkfs.ext4", "-q", "-I", "256", tmp_path / "disk.img", "8M")
+    devices = [execute("losetup", "--find", "--show", tmp_path / "disk.img").stdout.strip() for _ in range(2)]
+    try:
+        start_on_volume(host, devices[0])
+        host.kill()
+        (host.folder / "m/a").unlink()
+        wait_until(lambda: execute("umount", host.folder / "m", check=False).returncode == 0, 10, "the program's end")
+        mount(host.folder / "m", devices[1])
+        assert committed(active(start(host))) == {"m/d/b": "B"}
+    finally:
+        execute("losetup", "--detach", *devices)
+
+
 @pytest.mark.parametrize("overflows", [False, True])
 def test_a_volume_that_is_replaced_between_two_looks_deletes_nothing(host, overflows):
     start_on_volume(host, *TMPFS)

@@ -99,6 +99,12 @@ impl Known {
         known
     }
 
+    /// Returns true if the file was last changed before this was known of it.
+    pub(crate) fn is_later_than(&self, found: &Metadata) -> bool {
+        let modified = Entry::of(found, Content::default()).modified;
+        changed(found) < self.changed || changed(found).max(modified) < self.entry.modified
+    }
+
     pub(crate) fn is_unchanged(&self, found: &Metadata) -> bool {
         (self.inode, self.changed) == (found.ino(), changed(found))
             && self.changed != 0

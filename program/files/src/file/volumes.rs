@@ -112,7 +112,12 @@ fn mount_id(file: &File) -> Option<u64> {
 
 /// Never returns 0. Leaves the ids of the mounts out, because each new container has other ones.
 pub(crate) fn fingerprint<'a>(volumes: impl Iterator<Item = &'a Volume>) -> u64 {
-    let hash = |it: &Volume| term(0, format!("{:?}", (&it.point, it.root)).as_bytes()).0 as u64;
+    let hash = |it: &Volume| {
+        let (device, id, inode, birth) = it.root;
+        // A disk that is attached again may get another device, so that counts only if nothing better is known.
+        let root = (birth.is_none().then_some(device), id, inode, birth);
+        term(0, format!("{:?}", (&it.point, root)).as_bytes()).0 as u64
+    };
     volumes.map(hash).fold(0, u64::wrapping_add).max(1)
 }
 

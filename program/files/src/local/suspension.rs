@@ -166,7 +166,7 @@ impl Replica {
                 let (identity, stored) = (volume.identity(), self.stored_path(volume, path));
                 points.extend(stored.iter().chain([path]).cloned());
                 match (self.mounts.switches.get(&identity), stored) {
-                    (Some((_, true)), _) if !volume.is_recognizable() => {}
+                    (Some((point, true)), _) if has_gone || !volume.is_recognizable() || self.is_outdated(point) => {}
                     (Some(_), _) => drop(self.mounts.switches.remove(&identity)),
                     (None, Some(stored)) => drop(self.mounts.switches.insert(identity, (stored, has_gone))),
                     (None, None) => {}
@@ -176,6 +176,20 @@ impl Replica {
         }
         self.mounts.present = present;
         [points, ended].concat()
+    }
+
+    /// Returns true if a stored file below a mount point is missing or older. A disk's snapshot has the identity of the disk.
+    fn is_outdated(&self, point: &Path) -> bool {
+        let inner = Vec::from_iter(self.mounts.suspended().filter(|it| !point.starts_with(it)));
+        let hidden = BTreeMap::from_iter(self.mounts.hidden.iter().map(|(path, known)| (path, known)));
+        let mut files = self
+            .index
+            .tree(point)
+            .filter(|(path, known)| !known.entry.is_directory() && !inner.iter().any(|other| path.starts_with(other)));
+        files.any(|(path, known)| match self.root.find(&path) {
+            Ok(Some((_, found))) => hidden.get(&path).map_or(known, |it| **it).is_later_than(&found),
+            _ => true,
+        })
     }
 
     /// Takes the removal of a mount point for the deletion of its files. The rename of a directory above it deletes nothing.
