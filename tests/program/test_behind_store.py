@@ -197,7 +197,9 @@ def test_only_the_awaited_store_ends_a_hold(node: Cluster, folder: Folder, tmp_p
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("remedy", "rows"), [(("restore", "--yes"), 41), (("backup", "--take-over"), 1)], ids=["restore", "backup"])
+@pytest.mark.parametrize(
+    ("remedy", "rows"), [(("restore", "--yes"), 41), (("backup", "--take-over"), 1)], ids=["restore", "backup"]
+)
 def test_one_command_ends_the_hold_of_a_node_that_was_set_back_and_replaced(
     node: Cluster, folder: Folder, tmp_path: Path, remedy: tuple[str, str], rows: int
 ) -> None:
