@@ -89,7 +89,7 @@ pub fn hold(job: &Arc<Job>, directory: &str, patience: Duration, waiting: Waitin
             match awaited.save(folder) {
                 Ok(()) => saved = Some(awaited.clone()),
                 Err(error) => {
-                    message += &format!(". A restart may end this wait, because {MARK} cannot be written: {error}")
+                    message += &format!(". A restart may end this wait, because {MARK} cannot be written: {error}");
                 }
             }
         }

@@ -269,7 +269,7 @@ impl<'a> Active<'a> {
         match problem {
             _ if !is_new => {}
             Some(problem) if problem.contains(SUSPENDED) => {
-                log::warn!("{problem}. The program's commits fail meanwhile")
+                log::warn!("{problem}. The program's commits fail meanwhile");
             }
             Some(problem) => log::warn!(
                 "{problem}. The program's commits fail meanwhile. What to do: correct that, remove the file, or leave it out with --except"
