@@ -39,7 +39,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("crates/features", &[]),
     ("crates/random", &[]),
     ("crates/trust", &[]),
-    ("program/files", &["rust", "c-library", "base", "folder"]),
+    ("program/files", &["rust", "c-library", "base", "common", "folder"]),
     (
         "program/folder",
         &["rust", "base", "c-library", "common", "run-protocol"],

@@ -3,5 +3,4 @@
 pub(crate) mod checkpoint;
 pub(crate) mod index;
 pub(crate) mod replica;
-pub(crate) mod suspension;
 pub(crate) mod watcher;

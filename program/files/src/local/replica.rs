@@ -1,5 +1,7 @@
 //! This host's copy of the files, and what it knows about them.
 
+pub(crate) mod suspension;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, Metadata};
 use std::io::{self, BufRead, BufReader, Read};
@@ -12,6 +14,7 @@ use dqlitepy_base::failure::{Cause, Failure, Result};
 use dqlitepy_folder::protocol::{is_hot_journal, stamp};
 use dqlitepy_folder::{Databases, Host, Rule, lock};
 
+use self::suspension::Mounts;
 use crate::file::entry::{Content, Entry, Known, SECOND, now};
 use crate::file::hash::{BLOCK, Blocks, Hasher, as_sum, term};
 use crate::file::kinds::{accompanies_database, is_placeholder, is_sqlite};
@@ -19,7 +22,6 @@ use crate::file::selection::{Selection, is_wanted};
 use crate::file::tree::{Directory, Place};
 use crate::local::checkpoint::Checkpoints;
 use crate::local::index::Index;
-use crate::local::suspension::Mounts;
 use crate::local::watcher::{Look, Paths, Watcher, mark, mark_all};
 use crate::ordering::busy::{Busy, WATCHED};
 use crate::ordering::gate::Gate;
