@@ -101,8 +101,10 @@ impl Known {
 
     /// Returns true if the file was last changed before this was known of it.
     pub(crate) fn is_later_than(&self, found: &Metadata) -> bool {
-        let modified = Entry::of(found, Content::default()).modified;
-        changed(found) < self.changed || changed(found).max(modified) < self.entry.modified
+        match self.changed {
+            0 => changed(found).max(Entry::of(found, Content::default()).modified) < self.entry.modified,
+            known => changed(found) < known,
+        }
     }
 
     pub(crate) fn is_unchanged(&self, found: &Metadata) -> bool {

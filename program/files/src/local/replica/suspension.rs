@@ -166,7 +166,8 @@ impl Replica {
                 let (identity, stored) = (volume.identity(), self.stored_path(volume, path));
                 points.extend(stored.iter().chain([path]).cloned());
                 match (self.mounts.switches.get(&identity), stored) {
-                    (Some((point, true)), _) if has_gone || !volume.is_recognizable() || self.is_outdated(point) => {}
+                    (Some((point, true)), _)
+                        if has_gone || !volume.is_recognizable() || self.is_outdated(point, path) => {}
                     (Some(_), _) => drop(self.mounts.switches.remove(&identity)),
                     (None, Some(stored)) => drop(self.mounts.switches.insert(identity, (stored, has_gone))),
                     (None, None) => {}
@@ -178,17 +179,17 @@ impl Replica {
         [points, ended].concat()
     }
 
-    /// Returns true if a stored file below a mount point is missing or older. A disk's snapshot has the identity of the disk.
-    fn is_outdated(&self, point: &Path) -> bool {
+    /// Returns true if the volume at `place` is older than a stored file below `point`. A disk's snapshot has the disk's identity.
+    fn is_outdated(&self, point: &Path, place: &Path) -> bool {
         let inner = Vec::from_iter(self.mounts.suspended().filter(|it| !point.starts_with(it)));
         let hidden = BTreeMap::from_iter(self.mounts.hidden.iter().map(|(path, known)| (path, known)));
-        let mut files = self
-            .index
-            .tree(point)
+        let mut files = (self.index.tree(point))
             .filter(|(path, known)| !known.entry.is_directory() && !inner.iter().any(|other| path.starts_with(other)));
-        files.any(|(path, known)| match self.root.find(&path) {
-            Ok(Some((_, found))) => hidden.get(&path).map_or(known, |it| **it).is_later_than(&found),
-            _ => true,
+        files.any(|(path, known)| {
+            let visible = PathBuf::from_iter(place.iter().chain(path.iter().skip(point.iter().count())));
+            // The program's deletion of a file has changed the directory above it, but a snapshot's directory is older.
+            let found = visible.ancestors().find_map(|it| self.root.find(it).ok().flatten());
+            found.is_none_or(|(_, found)| hidden.get(&path).map_or(known, |it| **it).is_later_than(&found))
         })
     }
 
