@@ -280,8 +280,12 @@ impl NodeBackup {
                 .filter(|_| self.is_alone() && self.first_start.is_some());
             successor::await_predecessor(&self.directory, job, limit, waiting)?;
         }
-        if self.job.is_none() && !self.has_other_members() {
-            behind::refuse_without_store(&self.directory)?;
+        // The members are read last, because a slow disk would delay every start before its first line of the log.
+        if self.job.is_none()
+            && let Err(refusal) = behind::refuse_without_store(&self.directory)
+            && !self.has_other_members()
+        {
+            return Err(refusal);
         }
         if let Some(job) = &self.job
             && !self.has_other_members()
